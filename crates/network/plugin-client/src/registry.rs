@@ -128,11 +128,11 @@ impl Plugins {
         managed.map_or_else(|| name.to_owned(), |plugin| plugin.name)
     }
 
-    /// The enabled managed plugins, and those of the host that have answered once and are still installed. Asks none of them.
+    /// The managed plugins that run or start, and those of the host that have answered once and are still installed. Asks none of them.
     pub fn known(&self) -> Vec<(Kind, String)> {
         let mut known = BTreeSet::new();
         for plugin in self.managed.borrow().values() {
-            if plugin.state != State::Disabled {
+            if matches!(plugin.state, State::Starting | State::Running(_)) {
                 known.extend(plugin.kinds.iter().map(|kind| (*kind, plugin.name.clone())));
             }
         }

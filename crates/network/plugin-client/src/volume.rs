@@ -91,15 +91,25 @@ impl VolumeDriver {
 
     pub async fn unmount(&self, name: &str, user: &str) -> Result<()> {
         let request = json!({"Name": name, "ID": user});
-        let Empty {} = self.client.call("VolumeDriver.Unmount", &request).await?;
-        Ok(())
+        match self.client.call("VolumeDriver.Unmount", &request).await {
+            // It may have forgotten the mount, so there is nothing to repeat.
+            Err(error) if error.is_refusal() => {
+                tracing::warn!(plugin = self.client.plugin, name, %error, "a plugin has refused to unmount a volume");
+                Ok(())
+            }
+            Err(error) => Err(error.into()),
+            Ok(Empty {}) => Ok(()),
+        }
     }
 
     /// Asks for a volume that may belong to any driver. Its user may not be this plugin's, and so does not wait long.
-    pub async fn knows(&self, name: &str) -> bool {
+    pub async fn knows(&self, name: &str) -> Result<bool> {
         let request = json!({"Name": name});
-        let answer = self.ask_briefly("VolumeDriver.Get", &request, SEARCH).await;
-        answer.is_ok_and(|answer| answer.volume.is_some())
+        match self.ask_briefly("VolumeDriver.Get", &request, SEARCH).await {
+            Ok(answer) => Ok(answer.volume.is_some()),
+            Err(error) if error.is_refusal() => Ok(false),
+            Err(error) => Err(error.into()),
+        }
     }
 
     async fn ask_briefly(
@@ -118,23 +128,26 @@ impl VolumeDriver {
             .await
     }
 
-    /// `None` if the plugin does not know the volume. Plugins report that as an error, in words of their own.
-    pub async fn get(&self, name: &str) -> Result<Option<PluginVolume>> {
+    /// The error `NotFound` if the plugin does not know the volume. Plugins report that like any failure, in words of their own.
+    pub async fn get(&self, name: &str) -> Result<PluginVolume> {
         let request = json!({"Name": name});
         let answer = self.client.call("VolumeDriver.Get", &request).await;
-        let found = match answer {
-            Ok(Answer { volume, .. }) => volume,
-            Err(error) if error.is_refusal() => None,
+        let missing = format!(
+            "get {name}: no such volume in plugin {:?}",
+            self.client.plugin
+        );
+        let mut volume = match answer {
+            Ok(Answer { volume, .. }) => volume.ok_or_else(|| Error::not_found(missing))?,
+            Err(error) if error.is_refusal() => {
+                return Err(Error::not_found(format!("{missing}: {error}")));
+            }
             Err(error) => return Err(error.into()),
-        };
-        let Some(mut volume) = found else {
-            return Ok(None);
         };
         if volume.mountpoint.is_empty() {
             let answer = self.client.call("VolumeDriver.Path", &request).await;
             volume.mountpoint = answer.map(|a: Answer| a.mountpoint).unwrap_or_default();
         }
-        Ok(Some(volume))
+        Ok(volume)
     }
 
     /// `local`, or `global` if all hosts with this driver see the same volumes.

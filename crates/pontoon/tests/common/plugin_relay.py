@@ -1,5 +1,11 @@
 """A managed plugin that passes each connection on to the test's plugin, whose socket is the argument."""
-import os, signal, socket, sys, threading
+
+import os
+import signal
+import socket
+import sys
+import threading
+
 
 def copy(source, sink):
     try:
@@ -8,6 +14,7 @@ def copy(source, sink):
         sink.shutdown(socket.SHUT_WR)
     except OSError:
         pass
+
 
 signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
 path = "/run/docker/plugins/relay.sock"

@@ -74,7 +74,9 @@ def answer(call, body):
     if call == "Plugin.Activate":
         return {"Implements": ["LogDriver"]}
     if call == "LogDriver.Capabilities":
-        return {"Cap": {"ReadLogs": os.path.exists(os.path.dirname(OUTPUT) + "/reads-logs")}}
+        return {
+            "Cap": {"ReadLogs": os.path.exists(os.path.dirname(OUTPUT) + "/reads-logs")}
+        }
     note(call=call, **body)
     if call == "LogDriver.StartLogging":
         if "bad" in body["Info"]["Config"]:

@@ -38,13 +38,18 @@ def answer(method, request):
     elif method == "VolumeDriver.Remove":
         shutil.rmtree(path)
         os.remove(f"{path}.json")
+    elif method == "VolumeDriver.Unmount":
+        with open(f"{path}.unmounts", "a") as file:
+            print(request["ID"], file=file)
     elif method == "VolumeDriver.Get":
         return {"Volume": {"Name": name, "Mountpoint": path}}
     elif method == "VolumeDriver.Mount":
         if "tmpfs" in options(name) and not os.path.ismount(path):
             subprocess.run(["mount", "-t", "tmpfs", "volume", path], check=True)
         if "bind" in options(name) and not os.path.ismount(path):
-            subprocess.run(["mount", "--rbind", options(name)["bind"], path], check=True)
+            subprocess.run(
+                ["mount", "--rbind", options(name)["bind"], path], check=True
+            )
         return {"Mountpoint": options(name).get("path", path)}
     return {}
 
@@ -52,7 +57,9 @@ def answer(method, request):
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        reply = json.dumps(answer(self.path[1:], json.loads(body or "{}") or {})).encode()
+        reply = json.dumps(
+            answer(self.path[1:], json.loads(body or "{}") or {})
+        ).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(reply)))
         self.end_headers()
@@ -66,4 +73,6 @@ if os.environ["FAIL"] == "1" or os.path.exists("/data/broken"):
     sys.exit("no licence key")
 signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
 print("ready to serve", flush=True)
-socketserver.ThreadingUnixStreamServer("/run/docker/plugins/test.sock", Handler).serve_forever()
+socketserver.ThreadingUnixStreamServer(
+    "/run/docker/plugins/test.sock", Handler
+).serve_forever()

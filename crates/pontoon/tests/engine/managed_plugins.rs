@@ -179,6 +179,11 @@ fn a_managed_plugin_runs_while_the_daemon_restarts_and_leaves_nothing() {
     assert_eq!(h1.ok("docker exec c1 cat /v/file"), "kept");
     assert!(!folder.exists() && !PathBuf::from(format!("/proc/{last}")).exists());
     assert_eq!(mounts_of_plugins(&h1), 0);
+    let refused = h1.sh("docker create -v v1:/v busybox true").stderr;
+    assert!(
+        refused.contains("\"nas:latest\" not found") && !refused.contains("image"),
+        "{refused}"
+    );
     h1.ok("docker rm -f c1 && docker volume rm -f v1");
     assert!(!h1.dir().join("data/volumes/v1").exists());
     lab.assert_clean();
@@ -504,5 +509,37 @@ fn a_plugins_volume_from_elsewhere_is_not_replaced_while_the_plugin_is_away() {
     assert_fails(&h1, read, "found but disabled");
     h1.ok("docker plugin enable nas");
     assert_eq!(h1.ok(read), "kept");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_dead_plugins_listed_volume_is_not_replaced_and_it_learns_of_unmounts_later() {
+    let Some((lab, h1)) = one_host() else { return };
+    create(&h1, "nas", &json!({}));
+    h1.ok("docker plugin enable nas");
+    let data = folder(&h1, "nas").join("propagated-mount");
+    let data = data.display();
+    h1.ok(&format!(
+        "cd {data} && mkdir shared && echo {{}} >shared.json"
+    ));
+    assert_eq!(h1.ok("docker volume ls -q"), "shared");
+    run(&h1, "c1", "--volume-driver nas -v v1:/v");
+    let unmounts = || h1.ok(&format!("wc -l <{data}/v1.unmounts"));
+    let before: usize = unmounts().parse().unwrap();
+
+    h1.ok(&format!(
+        "touch {data}/broken && kill -9 {}",
+        pid(&h1, &id(&h1, "nas"))
+    ));
+    eventually_eq(20, "[local]".to_owned(), || {
+        h1.ok("docker info -f {{.Plugins.Volume}}")
+    });
+    assert_fails(
+        &h1,
+        "docker run --rm -v shared:/v busybox true",
+        "plugin \"nas:latest\" is not running",
+    );
+    h1.ok(&format!("docker rm -f c1 && rm {data}/broken"));
+    eventually_eq(90, (before + 1).to_string(), unmounts);
     lab.assert_clean();
 }

@@ -11,6 +11,7 @@ import socketserver
 import subprocess
 import threading
 from http.server import BaseHTTPRequestHandler
+from pathlib import Path
 
 
 def copy_log(fifo):
@@ -26,7 +27,11 @@ def answer(call, body):
         with open(record, "w") as file:
             file.write(call + json.dumps(body.get("Opts")))
     elif call == "VolumeDriver.List":
-        names = [name for name in os.listdir("/records") if "Volume" in open("/records/" + name).read()]
+        names = [
+            name
+            for name in os.listdir("/records")
+            if "Volume" in Path("/records", name).read_text()
+        ]
         return {"Volumes": [{"Name": name} for name in names]}
     elif call.endswith("Capabilities"):
         return {"Scope": "local", "Capabilities": {"Scope": "local"}}
@@ -36,20 +41,24 @@ def answer(call, body):
         return {"Volume": {"Name": name}}
     elif call == "VolumeDriver.Mount":
         os.makedirs(path, exist_ok=True)
-        if "remote" in open(record).read() and not os.path.ismount(path):
+        if "remote" in Path(record).read_text() and not os.path.ismount(path):
             subprocess.run(["mount", "-n", "--rbind", "/remote", path], check=True)
         return {"Mountpoint": path}
     elif call == "NetworkDriver.Join":
         return {"DisableGatewayService": True}
     elif call == "LogDriver.StartLogging":
-        threading.Thread(target=copy_log, args=(os.open(body["File"], os.O_RDONLY),), daemon=True).start()
+        threading.Thread(
+            target=copy_log, args=(os.open(body["File"], os.O_RDONLY),), daemon=True
+        ).start()
     return {}
 
 
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        text = json.dumps(answer(self.path[1:], json.loads(body or "{}") or {})).encode()
+        text = json.dumps(
+            answer(self.path[1:], json.loads(body or "{}") or {})
+        ).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(text)))
         self.end_headers()

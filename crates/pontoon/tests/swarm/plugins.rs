@@ -261,7 +261,7 @@ fn global_network_and_ipam_plugin_outlasts_leaders_and_daemons() {
     let start = |host: &Host| Plugin::start_global(host, &plugin_dir(host), "fabric", &hosts);
     let (first, second) = (start(h1), start(h2));
     let name = first.name.clone();
-    h1.ok(&format!("docker network create -d {name} own && docker run --rm --network own busybox true && docker network rm own"));
+    h1.ok(&format!("docker network create -d {name} -o vni=5 own && docker run --rm --network own busybox true && docker network rm own"));
     first.calls();
     let id = h2.ok(&format!(
         "docker network create -d {name} --scope swarm -o colour=red --ipam-driver {name} --ipam-opt floor=7 --attachable net"

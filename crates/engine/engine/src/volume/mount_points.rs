@@ -4,7 +4,7 @@ use std::path::Path;
 
 use engine_types::container::{HostConfig, Mount, MountPoint};
 use engine_types::volume::CreateRequest;
-use engine_types::{Error, Result};
+use engine_types::{Error, ErrorKind, Result};
 
 use crate::image::store::Images;
 use crate::model::mount::{ContainerMount, SECRET, Submounts};
@@ -217,7 +217,13 @@ impl Volumes {
         mode: &str,
     ) -> Result<ContainerMount> {
         let anonymous = request.name.is_empty();
-        let (name, driver) = self.create(request, Some(user))?;
+        let (name, driver) = self.create(request, Some(user)).map_err(|mut error| {
+            // Clients take a missing plugin for a missing image, and pull that.
+            if error.kind == ErrorKind::NotFound {
+                error.kind = ErrorKind::InvalidParameter;
+            }
+            error
+        })?;
         Ok(ContainerMount {
             point: MountPoint {
                 r#type: "volume".to_owned(),

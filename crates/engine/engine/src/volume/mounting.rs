@@ -3,14 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use engine_types::{Error, Result};
+use retry::Backoff;
 
 use super::device;
 use super::path_locks::PathLock;
 use super::store::{LOCAL, Volumes};
 use crate::error::{Doing, lock};
 use crate::model::mount::ContainerMount;
+
+const UNMOUNT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
+const UNMOUNT_ATTEMPTS: usize = 36;
 
 impl Volumes {
     /// Notes that a container needs its volumes, until [`Self::unmount`]. They are neither removed nor unmounted meanwhile.
@@ -74,7 +79,13 @@ impl Volumes {
     /// Returns the volume's path on the host. A managed plugin may name only its own files.
     async fn mount_in_plugin(&self, user: &str, name: &str, driver: &str) -> Result<PathBuf> {
         let plugin = self.plugins.volume_driver(driver).await?;
-        let _lock = self.mounting.lock(&Path::new(user).join(name)).await;
+        let key = Path::new(user).join(name);
+        let _lock = self.mounting.lock(&key).await;
+        // Some plugins refuse a second mount for the same container.
+        if lock(&self.owed_unmounts).contains(&key) {
+            plugin.unmount(name, user).await?;
+            lock(&self.owed_unmounts).remove(&key);
+        }
         let answer = plugin.mount(name, user).await?;
         lock(&self.users)
             .entry(name.to_owned())
@@ -104,26 +115,40 @@ impl Volumes {
         Ok(checked.await?.0)
     }
 
-    /// The container's next mount of the volume waits for this one, also if the caller does not.
+    /// The container's next mount of the volume waits for this call, also if the caller does not. A call that gets no answer is repeated
+    /// for about an hour, and before that mount.
     async fn unmount_in_plugin(&self, user: &str, name: &str, driver: &str) {
-        let lock = self.mounting.lock(&Path::new(user).join(name)).await;
+        let key = Path::new(user).join(name);
+        let mut turn = self.mounting.lock(&key).await;
+        lock(&self.owed_unmounts).insert(key.clone());
         let plugins = self.plugins.clone();
+        let mounting = self.mounting.clone();
+        let owed = self.owed_unmounts.clone();
         let [user, name, driver] = [user, name, driver].map(str::to_owned);
-        let unmounted = boxed::spawn(async move {
-            let _lock = lock;
-            let call = async {
-                plugins
-                    .volume_driver(&driver)
-                    .await?
-                    .unmount(&name, &user)
-                    .await
-            };
-            if let Err(error) = call.await {
+        let first_attempt = key.clone();
+        boxed::spawn(async move {
+            let mut backoff = UNMOUNT_BACKOFF;
+            for _ in 0..UNMOUNT_ATTEMPTS {
+                if !lock(&owed).contains(&key) {
+                    return;
+                }
+                let call = async {
+                    plugins
+                        .volume_driver(&driver)
+                        .await?
+                        .unmount(&name, &user)
+                        .await
+                };
+                let Err(error) = call.await else { break };
                 tracing::warn!(name, %error, "failed to unmount volume");
+                drop(turn);
+                tokio::time::sleep(backoff.pause()).await;
+                turn = mounting.lock(&key).await;
             }
+            lock(&owed).remove(&key);
         });
         if !self.is_recovering.load(Ordering::Relaxed) {
-            let _ = unmounted.await;
+            self.mounting.lock(&first_attempt).await;
         }
     }
 

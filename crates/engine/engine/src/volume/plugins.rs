@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 
 use engine_types::volume::Volume;
-use engine_types::{Error, Result, Time};
+use engine_types::{Error, ErrorKind, Result, Time};
 use futures_util::future::join_all;
 use plugin_client::{PluginVolume, VolumeDriver};
 
 use super::store::Volumes;
-use crate::error::wait;
+use crate::error::{lock, wait};
 
 impl Volumes {
     pub(super) fn plugin(&self, name: &str) -> Result<VolumeDriver> {
@@ -26,9 +26,9 @@ impl Volumes {
         options: &BTreeMap<String, String>,
     ) -> Result<()> {
         let plugin = self.plugin(driver)?;
-        match wait(plugin.get(name))? {
-            Some(_) => Ok(()),
-            None => wait(plugin.create(name, options)),
+        match wait(plugin.get(name)) {
+            Err(error) if error.kind == ErrorKind::NotFound => wait(plugin.create(name, options)),
+            found => found.map(drop),
         }
     }
 
@@ -36,19 +36,26 @@ impl Volumes {
         wait(self.plugin(driver)?.remove(name))
     }
 
-    /// Finds the plugin that knows a volume of this name.
+    /// Finds the plugin that knows a volume of this name. For one that does not answer, its last list counts.
     pub(super) fn find_plugin(&self, name: &str) -> Option<String> {
         let all = wait(self.plugins.volume_drivers()).into_iter();
         let asked =
-            all.map(async |(plugin, driver)| driver.ok()?.knows(name).await.then_some(plugin));
+            all.map(async |(plugin, driver)| {
+            let answer = async { driver?.knows(name).await };
+            let has_it = answer.await.unwrap_or_else(|error| {
+                tracing::warn!(plugin, volume = name, %error, "cannot ask a plugin whether it has a volume");
+                let listed = lock(&self.listed);
+                listed.get(&plugin).is_some_and(|names| names.contains(name))
+            });
+            has_it.then_some(plugin)
+        });
         wait(join_all(asked)).into_iter().flatten().next()
     }
 
     pub(super) fn get_from_plugin(&self, name: &str, driver: &str) -> Result<Volume> {
         let plugin = self.plugin(driver)?;
         let volume = wait(plugin.get(name))?;
-        let volume =
-            volume.ok_or_else(|| Error::not_found(format!("get {name}: no such volume")))?;
+
         let scope = wait(plugin.scope());
         self.describe(driver, volume, scope)
     }
@@ -68,6 +75,8 @@ impl Volumes {
         for (name, listed) in wait(join_all(lists)) {
             match listed {
                 Ok((volumes, scope)) => {
+                    let names = volumes.iter().map(|volume| volume.name.clone());
+                    lock(&self.listed).insert(name.clone(), names.collect());
                     let volumes = volumes.into_iter();
                     all.extend(volumes.filter_map(|v| self.describe(&name, v, scope.clone()).ok()));
                 }

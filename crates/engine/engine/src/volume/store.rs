@@ -9,7 +9,7 @@
 //!
 //! Nothing else is stored about volumes. Their users are found in the containers' records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
@@ -52,9 +52,13 @@ pub(crate) struct Volumes {
     names: PathLocks,
     pub(super) users: Arc<Mutex<Users>>,
     /// Volumes that are being mounted or unmounted.
-    pub(super) mounting: PathLocks,
+    pub(super) mounting: Arc<PathLocks>,
     /// Volumes that are being filled, and paths of the host whose file server is being checked.
     pub(super) files: PathLocks,
+    /// The names in each plugin's last list of volumes.
+    pub(super) listed: Mutex<BTreeMap<String, BTreeSet<String>>>,
+    /// Mounts, as `<container>/<volume>`, whose plugin was away when they ended.
+    pub(super) owed_unmounts: Arc<Mutex<BTreeSet<PathBuf>>>,
     /// The daemon starts, and does not wait for plugins to unmount.
     pub is_recovering: AtomicBool,
 }
@@ -67,8 +71,10 @@ impl Volumes {
             events,
             names: PathLocks::default(),
             users: Arc::default(),
-            mounting: PathLocks::default(),
+            mounting: Arc::default(),
             files: PathLocks::default(),
+            listed: Mutex::default(),
+            owed_unmounts: Arc::default(),
             is_recovering: AtomicBool::new(true),
         }
     }
