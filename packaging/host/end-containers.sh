@@ -18,7 +18,7 @@ if [ -d "$exec_root" ]; then
 		umount --lazy "$place" 2>/dev/null || true
 	done
 	# A shared mount of a plugin would take the host's own mounts along.
-	findmnt --list --noheadings --output TARGET | grep -F "$data_root/plugins/" | sort | while read -r place; do
+	findmnt --list --noheadings --output TARGET | grep -F "$(readlink -m "$data_root/plugins")/" | sort | while read -r place; do
 		{ mount --make-rprivate "$place" && umount --lazy "$place"; } 2>/dev/null || true
 	done
 	for options in "$data_root"/volumes/*/options.json; do

@@ -89,15 +89,15 @@ impl VolumeDriver {
         Ok(path)
     }
 
+    /// Fails only if the plugin has not got the call. Plugins count their mounts, so no other call may be repeated.
     pub async fn unmount(&self, name: &str, user: &str) -> Result<()> {
         let request = json!({"Name": name, "ID": user});
         match self.client.call("VolumeDriver.Unmount", &request).await {
-            // It may have forgotten the mount, so there is nothing to repeat.
-            Err(error) if error.is_refusal() => {
-                tracing::warn!(plugin = self.client.plugin, name, %error, "a plugin has refused to unmount a volume");
+            Err(error @ CallError::Unreachable { .. }) => Err(error.into()),
+            Err(error) => {
+                tracing::warn!(plugin = self.client.plugin, name, %error, "failed to unmount volume");
                 Ok(())
             }
-            Err(error) => Err(error.into()),
             Ok(Empty {}) => Ok(()),
         }
     }

@@ -101,9 +101,15 @@ impl Engine {
                 ..
             } = engine.current(&installed)?;
             engine.check_upgrade(&old).await?;
-            let original = std::fs::read(installed.folder.blob(&config));
-            let original =
-                parse_config(&original.doing("read the plugin's original configuration")?)?;
+            let original = match std::fs::read(installed.folder.blob(&config)) {
+                // A plugin may have come from Docker without its blobs. Then all its paths count as the user's.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Config {
+                    mounts: None,
+                    linux: Default::default(),
+                    ..old.config.clone()
+                },
+                file => parse_config(&file.doing("read the plugin's original configuration")?)?,
+            };
             settings::carry_over(&original, &old, &mut record.plugin);
             record.plugin.id = old.id;
             record.plugin.name = old.name;

@@ -138,6 +138,7 @@ impl Engine {
         let folder = installed.folder.clone();
         blocking(move || folder.remove()).await?;
         self.inner.plugins.forget(&plugin.id);
+        self.inner.volumes.forget_plugin(&plugin.name);
         self.plugin_event("remove", &plugin);
         Ok(())
     }

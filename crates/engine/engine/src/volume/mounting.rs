@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engine_types::{Error, Result};
+use plugin_client::VolumeDriver;
 use retry::Backoff;
 
 use super::device;
@@ -79,13 +80,7 @@ impl Volumes {
     /// Returns the volume's path on the host. A managed plugin may name only its own files.
     async fn mount_in_plugin(&self, user: &str, name: &str, driver: &str) -> Result<PathBuf> {
         let plugin = self.plugins.volume_driver(driver).await?;
-        let key = Path::new(user).join(name);
-        let _lock = self.mounting.lock(&key).await;
-        // Some plugins refuse a second mount for the same container.
-        if lock(&self.owed_unmounts).contains(&key) {
-            plugin.unmount(name, user).await?;
-            lock(&self.owed_unmounts).remove(&key);
-        }
+        self.send_owed_unmounts(&plugin, name).await?;
         let answer = plugin.mount(name, user).await?;
         lock(&self.users)
             .entry(name.to_owned())
@@ -115,8 +110,21 @@ impl Volumes {
         Ok(checked.await?.0)
     }
 
-    /// The container's next mount of the volume waits for this call, also if the caller does not. A call that gets no answer is repeated
-    /// for about an hour, and before that mount.
+    /// Call this before a mount or a removal, which the plugin may otherwise refuse.
+    pub(super) async fn send_owed_unmounts(&self, plugin: &VolumeDriver, name: &str) -> Result<()> {
+        let owed = lock(&self.owed_unmounts).clone();
+        for key in owed.iter().filter(|key| key.ends_with(name)) {
+            let _turn = self.mounting.lock(key).await;
+            let is_owed = lock(&self.owed_unmounts).contains(key);
+            if is_owed && let Some(user) = key.parent().and_then(Path::to_str) {
+                plugin.unmount(name, user).await?;
+                lock(&self.owed_unmounts).remove(key);
+            }
+        }
+        Ok(())
+    }
+
+    /// While the plugin is away, tries again in the background for about an hour.
     async fn unmount_in_plugin(&self, user: &str, name: &str, driver: &str) {
         let key = Path::new(user).join(name);
         let mut turn = self.mounting.lock(&key).await;

@@ -33,23 +33,39 @@ impl Volumes {
     }
 
     pub(super) fn remove_from_plugin(&self, name: &str, driver: &str) -> Result<()> {
-        wait(self.plugin(driver)?.remove(name))
+        let plugin = self.plugin(driver)?;
+        wait(self.send_owed_unmounts(&plugin, name))?;
+        wait(plugin.remove(name))
     }
 
     /// Finds the plugin that knows a volume of this name. For one that does not answer, its last list counts.
     pub(super) fn find_plugin(&self, name: &str) -> Option<String> {
         let all = wait(self.plugins.volume_drivers()).into_iter();
-        let asked =
-            all.map(async |(plugin, driver)| {
+        let asked = all.map(async |(plugin, driver)| {
             let answer = async { driver?.knows(name).await };
-            let has_it = answer.await.unwrap_or_else(|error| {
-                tracing::warn!(plugin, volume = name, %error, "cannot ask a plugin whether it has a volume");
-                let listed = lock(&self.listed);
-                listed.get(&plugin).is_some_and(|names| names.contains(name))
-            });
-            has_it.then_some(plugin)
+            (plugin, answer.await)
         });
-        wait(join_all(asked)).into_iter().flatten().next()
+        let mut lacking = Vec::new();
+        for (plugin, answer) in wait(join_all(asked)) {
+            match answer {
+                Ok(true) => return Some(plugin),
+                Ok(false) => lacking.push(plugin),
+                Err(error) => {
+                    tracing::warn!(plugin, volume = name, %error, "cannot ask a plugin whether it has a volume")
+                }
+            }
+        }
+        let listed = lock(&self.listed);
+        let mut silent = listed
+            .iter()
+            .filter(|(plugin, _)| !lacking.contains(plugin));
+        let (plugin, _) = silent.find(|(_, names)| names.contains(name))?;
+        Some(plugin.clone())
+    }
+
+    /// Forgets the last list of a plugin that was removed.
+    pub fn forget_plugin(&self, plugin: &str) {
+        lock(&self.listed).remove(plugin);
     }
 
     pub(super) fn get_from_plugin(&self, name: &str, driver: &str) -> Result<Volume> {

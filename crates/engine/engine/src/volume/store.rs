@@ -370,6 +370,9 @@ impl Volumes {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             synced => synced.doing(&what)?,
         }
+        if let Some(names) = lock(&self.listed).get_mut(&driver) {
+            names.remove(name);
+        }
         self.event("destroy", name, &driver);
         Ok(())
     }

@@ -80,9 +80,6 @@ impl NodeContext {
 
     /// Removes a swarm network from this node unless a container or task still uses it. If its plugin fails, tries again in the background.
     pub async fn forget_unused_network(&self, id: &str) {
-        if self.forgetting.lock().await.contains(id) {
-            return;
-        }
         let Err(error) = forget_network(&self.networks, id).await else {
             return;
         };

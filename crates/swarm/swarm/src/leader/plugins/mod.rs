@@ -166,7 +166,9 @@ async fn run(context: Arc<Context>, mut requests: mpsc::UnboundedReceiver<Reques
             // The new network may want the pool of a removed one, whose late release would take it away.
             let predecessors = removed
                 .iter()
-                .filter(|(plugin, _)| Some(plugin) == handle.ipam_plugin.as_ref())
+                .filter(|(plugin, _)| {
+                    network.ipam.is_none() && Some(plugin) == handle.ipam_plugin.as_ref()
+                })
                 .map(|(_, has_released)| has_released.clone())
                 .collect();
             let task = PluginNetwork::new(context.clone(), network.clone());
