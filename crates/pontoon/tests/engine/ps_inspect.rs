@@ -252,17 +252,19 @@ fn a_users_dev_has_no_system_mounts_below_it() {
     lab.assert_clean();
 }
 
+/// Docker lists none on the last three. Proxies that were set up with release 0.5.0 take their targets from this list.
 #[lab::test(full)]
-fn exposed_ports_are_listed_only_for_a_container_with_an_address() {
+fn exposed_ports_are_listed_on_any_network() {
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
     h1.ok("docker create --name base busybox true && docker commit -c 'EXPOSE 80' base web");
     let mut rows = Differences::default();
-    for (name, network, expected) in [
-        ("own", "bridge", r#"{"80/tcp":null} [80/tcp]"#),
-        ("on-host", "host", "{} []"),
-        ("offline", "none", "{} []"),
-        ("guest", "container:own", "{} []"),
+    let expected = r#"{"80/tcp":null} [80/tcp]"#;
+    for (name, network) in [
+        ("own", "bridge"),
+        ("on-host", "host"),
+        ("offline", "none"),
+        ("guest", "container:own"),
     ] {
         h1.ok(&format!(
             "docker run -d --name {name} --network {network} web sleep 3600"

@@ -69,7 +69,7 @@ pub(crate) fn rows(published: &PortMap, record: &Record) -> Vec<Port> {
     let mut rows = Vec::new();
     let mut ports = BTreeMap::from_iter(published.iter());
     if record.state.running {
-        for port in record.listed_ports() {
+        for port in record.exposed_ports() {
             ports.entry(port).or_insert(None);
         }
     }

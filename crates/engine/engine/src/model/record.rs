@@ -189,7 +189,7 @@ impl Record {
     pub fn published_ports(&self) -> PortMap {
         let mut ports = self.host_config.port_bindings.clone().unwrap_or_default();
         if self.host_config.publish_all_ports {
-            for port in self.config.exposed_ports.iter().flat_map(PortSet::names) {
+            for port in self.exposed_ports() {
                 if ports.get(&port).is_none() {
                     ports.insert(&port, None);
                 }
@@ -198,13 +198,7 @@ impl Record {
         ports
     }
 
-    /// The exposed ports that Docker lists for a running container: none without an address of its own. Proxies choose their
-    /// targets from that list.
-    pub fn listed_ports(&self) -> Vec<String> {
-        let mut networks = self.networks.keys();
-        if networks.all(|name| name == "host" || name == "none") {
-            return Vec::new();
-        }
+    pub fn exposed_ports(&self) -> Vec<String> {
         let exposed = self.config.exposed_ports.iter();
         exposed.flat_map(PortSet::names).collect()
     }

@@ -64,7 +64,7 @@ impl Inner {
         let sandbox = self.networks.sandbox(&container.id);
         let mut ports = self.networks.ports(&container.id);
         if sandbox.is_some() {
-            for port in record.listed_ports() {
+            for port in record.exposed_ports() {
                 if ports.get(&port).is_none() {
                     ports.insert(&port, None);
                 }
