@@ -1,11 +1,14 @@
 //! The log on standard error.
 
 use std::ffi::OsString;
-use std::io::IsTerminal as _;
+use std::io::{IsTerminal as _, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Result;
 use clap::{Arg, ArgAction, ArgMatches};
 use tracing_subscriber::EnvFilter;
+
+static HAS_ENDED: AtomicBool = AtomicBool::new(false);
 
 /// Can change the log's level.
 pub struct LogLevel(Box<dyn Fn(EnvFilter) -> Result<()>>);
@@ -22,7 +25,7 @@ pub fn start(level: &str, json: bool) -> Result<LogLevel> {
         .with_env_filter(filter(level)?)
         // The report of a failed write would go to standard error too, and panic on a full disk.
         .log_internal_errors(false)
-        .with_writer(std::io::stderr);
+        .with_writer(writer);
     if json {
         let builder = builder.json().with_filter_reloading();
         let handle = builder.reload_handle();
@@ -34,6 +37,19 @@ pub fn start(level: &str, json: bool) -> Result<LogLevel> {
     let handle = builder.reload_handle();
     builder.init();
     Ok(LogLevel(Box::new(move |filter| Ok(handle.reload(filter)?))))
+}
+
+fn writer() -> Box<dyn Write> {
+    if HAS_ENDED.load(Ordering::Relaxed) {
+        return Box::new(std::io::sink());
+    }
+    Box::new(std::io::stderr())
+}
+
+/// Ends the log. Call this before a runtime with several threads is dropped: one thread cancels tasks while another still runs
+/// theirs, which then report their helpers' absence as errors.
+pub fn end() {
+    HAS_ENDED.store(true, Ordering::Relaxed);
 }
 
 /// Returns the arguments with which the daemon starts one of its processes, so that both log alike.

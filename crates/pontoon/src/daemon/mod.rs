@@ -98,6 +98,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         .build()?;
     runtime.spawn(keep_blocking_thread());
     let served = runtime.block_on(serve(&settings, matches, log_level));
+    logging::end();
     drop(runtime);
     if served.as_ref().is_err_and(disk::is_unwritable) {
         systemd::avoid_start_limit();

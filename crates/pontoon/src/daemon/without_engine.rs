@@ -85,10 +85,15 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         "name the mesh with --mesh and --mesh-password-file"
     );
     logging::start(&settings.log_level, false)?;
-    serve(&settings, matches)
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
+    let served = runtime.block_on(serve(&settings, matches));
+    logging::end();
+    served
 }
 
-#[tokio::main(worker_threads = 2)]
 async fn serve(settings: &Settings, matches: &ArgMatches) -> Result<()> {
     let path = |name| {
         matches
