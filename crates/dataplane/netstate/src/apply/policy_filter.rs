@@ -97,6 +97,12 @@ impl Kernel {
                 self.detach_filter(&(endpoint.ns.clone(), endpoint.link.clone()))?;
                 self.place_again(&endpoint.ns, &endpoint.link, desired)
             }
+            // Maps that do not exist hold nothing to remove. Without eBPF, opening them would fail.
+            (_, None)
+                if self.policy_filters.is_none() && self.former_program(desired).is_none() =>
+            {
+                Ok(())
+            }
             _ => {
                 let [old, new] = [old, new].map(|filter| filter.map(entries).unwrap_or_default());
                 self.policy_filters(desired)?
@@ -111,18 +117,22 @@ impl Kernel {
         let filters = match self.policy_filters.take() {
             Some(filters) => filters,
             None => {
-                let former = desired.policy_filters().find_map(|filter| match &*filter {
-                    PolicyFilter::Endpoint(endpoint) => {
-                        let index = self.index_of(&endpoint.ns, &endpoint.link).ok()??;
-                        self.filter_programs(&endpoint.ns, index).ok()?.pop()
-                    }
-                    _ => None,
-                });
+                let former = self.former_program(desired);
                 let what = "policies and flows need eBPF, which fails here (see pontoon doctor)";
                 PolicyFilters::start(former.as_ref()).map_err(|e| Error::new(what, failed(e)))?
             }
         };
         Ok(self.policy_filters.insert(filters))
+    }
+
+    fn former_program(&mut self, desired: &Desired) -> Option<LinkProgram> {
+        desired.policy_filters().find_map(|filter| match &*filter {
+            PolicyFilter::Endpoint(endpoint) => {
+                let index = self.index_of(&endpoint.ns, &endpoint.link).ok()??;
+                self.filter_programs(&endpoint.ns, index).ok()?.pop()
+            }
+            _ => None,
+        })
     }
 
     /// `None` if the link or its namespace does not exist.
