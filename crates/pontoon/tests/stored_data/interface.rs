@@ -223,10 +223,13 @@ fn answers(site: &Site, routes: &Lines) -> (Lines, Lines) {
                 }
                 let path = format!("{name} GET {version}{route}");
                 lines.insert(format!("{path} is {media_type}"));
-                for value in serde_json::Deserializer::from_str(&body).into_iter() {
+                for value in serde_json::Deserializer::from_str(&body).into_iter::<Value>() {
                     let Ok(value) = value else { break };
                     if media_type.contains("json") {
-                        add_shape(&format!("{path} "), &value, &mut lines);
+                        let labels = &value["Config"]["Labels"];
+                        let is_task = labels.get("com.docker.swarm.task.id").is_some();
+                        let subject = if is_task { " of a task" } else { "" };
+                        add_shape(&format!("{path}{subject} "), &value, &mut lines);
                     }
                 }
             }
