@@ -88,7 +88,8 @@ impl NodeContext {
             return;
         }
         warn!(network = id, %error, "cannot remove a swarm network from this node: trying again");
-        let (networks, id) = (self.networks.clone(), id.to_owned());
+        let networks = self.networks.clone();
+        let id = id.to_owned();
         boxed::spawn(async move {
             for pause in FORGET_PAUSES {
                 tokio::time::sleep(Duration::from_secs(pause)).await;

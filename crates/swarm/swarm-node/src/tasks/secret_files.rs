@@ -4,9 +4,11 @@ use std::fs;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use engine::SecretFile;
 use engine_types::{Error, Result};
+use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 use swarm::agent::Dependencies;
 use swarm::template::Context;
@@ -93,8 +95,21 @@ impl SecretFiles {
                 target: item.target.clone(),
             });
         }
-        mount_remount(&self.dir, MountFlags::RDONLY, c"")?;
+        self.make_read_only()?;
         Ok(files)
+    }
+
+    /// A process that another thread has just started keeps the files open for writing until its `exec`.
+    fn make_read_only(&self) -> rustix::io::Result<()> {
+        let deadline = Instant::now() + Duration::from_secs(2);
+        loop {
+            match mount_remount(&self.dir, MountFlags::RDONLY, c"") {
+                Err(Errno::BUSY) if Instant::now() < deadline => {
+                    std::thread::sleep(Duration::from_millis(2))
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Removes the files if there are any.
