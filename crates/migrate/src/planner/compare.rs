@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use engine::offline::check_volume_name;
+
 use super::inventory::{Container, Inventory, Volume};
 
 /// Lists what `found` lacks of `expected`, or has in another form. With `is_exact`, the addresses
@@ -41,7 +43,9 @@ pub fn differences(expected: &Inventory, found: &Inventory, is_exact: bool) -> V
             continue;
         };
         let has_labels = volume.labels.is_empty() || volume.labels == other.labels;
-        if is_exact && !(has_labels && volume.options == other.options) {
+        // Pontoon keeps no record of a plugin's volume with another name.
+        let has_record = check_volume_name(name).is_ok();
+        if is_exact && has_record && !(has_labels && volume.options == other.options) {
             // Options may hold passwords.
             all.push(format!("volume {name} has other labels or options"));
         }
