@@ -38,7 +38,9 @@ pub fn unreadable_answers(host: &Host, is_manager: bool) -> Result<Vec<String>> 
             line.is_empty() || refusals.iter().any(|text| line.contains(text))
         };
         let error = output.stderr.lines().find(|line| !is_refusal(line));
-        if let Some(error) = error.filter(|_| output.status != 0) {
+        if output.status != 0
+            && let Some(error) = error
+        {
             let command = command.join(" ");
             faults.push(format!(
                 "{}: CLI 29 fails at `docker {command}`: {error}",
@@ -49,8 +51,11 @@ pub fn unreadable_answers(host: &Host, is_manager: bool) -> Result<Vec<String>> 
     };
     // With a format, `docker info` succeeds also if it cannot read the answer.
     let info_errors = read(&["info", "--format={{json .ServerErrors}}"], "")?;
-    let of_managers = OF_MANAGERS.iter().filter(|_| is_manager);
-    for &(kind, flags) in OF_ENGINES.iter().chain(of_managers) {
+    let mut kinds = OF_ENGINES.to_vec();
+    if is_manager {
+        kinds.extend(OF_MANAGERS);
+    }
+    for (kind, flags) in kinds {
         let ids = read(&[kind, "ls", flags], "")?;
         if ids.is_empty() {
             continue;

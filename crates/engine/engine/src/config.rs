@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use engine_types::container::{HostConfig, LogConfig, Ulimit};
 
+use crate::log::config::is_log_plugin;
+
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Holds `engine.redb`, `containers/`, `layers/`, `volumes/`, …
@@ -110,7 +112,10 @@ impl Defaults {
             log.config.get_or_insert_default();
         }
         for (name, value) in options {
-            if log.r#type == self.log.r#type || name.starts_with("cache-") {
+            // `docker logs` has to keep working with the other built-in drivers.
+            let is_shared = name.starts_with("cache-")
+                && (name != "cache-disabled" || is_log_plugin(&log.r#type));
+            if log.r#type == self.log.r#type || is_shared {
                 let own = log.config.get_or_insert_default();
                 own.entry(name.clone()).or_insert_with(|| value.clone());
             }

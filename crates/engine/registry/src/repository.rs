@@ -167,10 +167,8 @@ impl Source<'_> {
         };
         let (_, path) = split(self.name)?;
         // The user's password is for Docker Hub, not for its mirror.
-        let (none, scopes) = (
-            Credentials::default(),
-            self.registries.scopes(path, Access::Pull),
-        );
+        let none = Credentials::default();
+        let scopes = self.registries.scopes(path, Access::Pull);
         Ok(Repository {
             http: Http::connect(&self.registries.settings, mirror, &none, scopes).await?,
             path: path.to_owned(),

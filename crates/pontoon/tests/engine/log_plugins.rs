@@ -168,8 +168,11 @@ fn a_log_plugin_gets_the_lines_that_it_missed_and_blocks_nobody() {
         h1.ok("docker inspect -f '{{.HostConfig.LogConfig}}' early"),
         "{json-file map[cache-max-file:3]}"
     );
+    let default = || h1.ok("docker info -f {{.LoggingDriver}}");
+    assert_eq!(default(), "json-file");
 
     let plugin = shipper.start(&h1);
+    assert_eq!(default(), "shipper");
     let pause = shipper.file("pause");
     let option = format!("--log-opt wait-for-removal={}", pause.display());
     h1.ok(&format!(
@@ -229,5 +232,20 @@ fn a_log_plugin_gets_the_lines_that_it_missed_and_blocks_nobody() {
         shipper.fifos("StopLogging")
     });
     shipper.assert_no_fifo_is_left();
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_default_without_cache_spares_the_other_built_in_drivers() {
+    if skip_on_docker("dockerd passes the option on") {
+        return;
+    }
+    let lab = TestLab::with_flags(
+        &[1],
+        &["--log-driver=fluentd", "--log-opt=cache-disabled=true"],
+    );
+    let [h1] = lab.hosts();
+    h1.ok("docker run --name c1 --log-driver gelf --log-opt gelf-address=udp://127.0.0.1:12201 busybox echo hello");
+    assert_eq!(h1.ok("docker logs c1"), "hello");
     lab.assert_clean();
 }

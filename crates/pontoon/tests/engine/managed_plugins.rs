@@ -414,6 +414,11 @@ fn pontoons_network_plugin_runs_as_a_managed_one() {
     assert!(can_ping(&h1, "c3", "c1"));
     h1.ok("docker rm -f c1 c2 c3 && docker network rm front && docker plugin disable net");
     assert_eq!(h1.ok("ip -o addr show to 10.46.0.0/24"), "");
+
+    h1.ok("docker plugin enable net && docker network create -d net --subnet 10.47.0.0/24 back");
+    h1.ok("docker plugin disable -f net && docker network rm back");
+    // Only the plugin could have removed its bridge.
+    h1.ok("ip -o addr show to 10.47.0.0/24 | while read -r _ link _; do ip link del $link; done");
     lab.assert_clean();
 }
 
@@ -541,5 +546,82 @@ fn a_dead_plugins_listed_volume_is_not_replaced_and_it_learns_of_unmounts_later(
     );
     h1.ok(&format!("docker rm -f c1 && rm {data}/broken"));
     eventually_eq(90, (before + 1).to_string(), unmounts);
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_stopped_plugin_keeps_its_names_and_learns_of_unmounts_before_a_removal() {
+    let Some((lab, h1)) = one_host() else { return };
+    create(&h1, "nas", &json!({}));
+    h1.ok("docker plugin enable nas");
+    let data = folder(&h1, "nas").join("propagated-mount");
+    let data = data.display();
+    h1.ok(&format!(
+        "cd {data} && mkdir shared && echo {{}} | tee shared.json unused.json"
+    ));
+    assert_eq!(h1.ok("docker volume ls -q"), "shared\nunused");
+    run(&h1, "c1", "--volume-driver nas -v v1:/v");
+    let unmounts = || h1.ok(&format!("wc -l <{data}/v1.unmounts"));
+    let before: usize = unmounts().parse().unwrap();
+
+    h1.ok("docker plugin disable -f nas && docker rm -f c1");
+    let uses_shared = "docker run --rm -v shared:/v busybox true";
+    assert_fails(&h1, uses_shared, "found but disabled");
+    h1.ok("docker plugin enable nas && docker volume rm v1");
+    assert_eq!(unmounts(), (before + 1).to_string());
+
+    h1.ok("docker plugin rm -f nas");
+    // A name that somebody has asked for stays the plugin's.
+    assert_fails(&h1, uses_shared, "plugin \"nas:latest\" not found");
+    h1.ok("docker run --rm -v unused:/v busybox true");
+    let driver = h1.ok("docker volume inspect -f {{.Driver}} unused");
+    assert_eq!(driver, "local");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn an_administrators_disk_stays_in_a_disabled_plugins_folder() {
+    let Some((lab, h1)) = one_host() else { return };
+    create(&h1, "nas", &json!({}));
+    let data = folder(&h1, "nas").join("propagated-mount");
+    let data = data.display();
+    h1.ok(&format!("mkdir -p {data} && mount -t tmpfs disk {data}"));
+    h1.ok("docker plugin enable nas && docker volume create -d nas plain");
+    h1.ok("docker volume create -d nas -o tmpfs=1 mounted");
+    h1.ok("docker run --rm -v plain:/v -v mounted:/m busybox sh -c 'echo kept >/v/file'");
+    h1.ok("docker plugin disable -f nas");
+    assert_eq!(mounts_of_plugins(&h1), 1);
+    h1.ok("docker plugin enable nas");
+    assert_eq!(
+        h1.ok("docker run --rm -v plain:/v busybox cat /v/file"),
+        "kept"
+    );
+    h1.ok("docker plugin rm -f nas");
+    assert_eq!(mounts_of_plugins(&h1), 0);
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn the_record_of_a_volume_that_its_plugin_has_lost_is_replaced_or_removed() {
+    let Some((lab, h1)) = one_host() else { return };
+    create(&h1, "nas", &json!({}));
+    h1.ok("docker plugin enable nas");
+    let data = folder(&h1, "nas").join("propagated-mount");
+    let data = data.display();
+    let lose = || h1.ok(&format!("rm -r {data}/v1*"));
+    h1.ok("docker volume create -d nas -o server=old --label a=b v1");
+    lose();
+    h1.ok("docker volume create -d nas -o server=new v1");
+    let shown = h1.ok("docker volume inspect -f '{{.Options}} {{.Labels}}' v1");
+    assert_eq!(shown, "map[server:new] map[]");
+    lose();
+    h1.ok("docker run --rm -v v1:/v busybox true");
+    assert_eq!(
+        h1.ok(&format!("cat {data}/v1.json")),
+        r#"{"server": "new"}"#
+    );
+    lose();
+    assert_fails(&h1, "docker volume rm v1", "which --force removes");
+    h1.ok("docker volume rm -f v1 && docker plugin disable nas");
     lab.assert_clean();
 }

@@ -3,7 +3,9 @@
 use crate::common::container::{inspect, run};
 use crate::common::error_table::error_text;
 use crate::common::plugin::{FakeAnswer, Plugin, plugin_dir};
-use crate::common::{Shell as _, TestLab, footprint, is_docker, skip_part_on_docker};
+use crate::common::{
+    Shell as _, TestLab, footprint, is_docker, skip_on_docker, skip_part_on_docker,
+};
 use serde_json::json;
 
 #[lab::test(full)]
@@ -89,5 +91,30 @@ fn volumes_of_a_plugin() {
         "{unknown:?}"
     );
     assert_eq!(footprint(&h1), before);
+    lab.assert_clean();
+}
+
+/// Plugins count their mounts. A repeated call would unmount the volume under another container.
+#[lab::test(full)]
+fn an_unmount_that_got_no_answer_is_not_repeated() {
+    if skip_on_docker("dockerd mounts a volume less often") {
+        return;
+    }
+    let sockets = tempfile::tempdir().unwrap();
+    let dir = plugin_dir(&sockets);
+    let lab = TestLab::with_flags(&[1], &[&format!("--plugin-dir={}", dir.display())]);
+    let [h1] = lab.hosts();
+    let plugin = Plugin::start(&h1, &dir, "plug");
+    h1.ok(&format!("docker volume create -d {} remote", plugin.name));
+    run(&h1, "c1", "-v remote:/data");
+    plugin.calls();
+    plugin.fake("VolumeDriver.Unmount", FakeAnswer::Close);
+    h1.ok("docker rm -f c1");
+    plugin.answer_normally();
+    // Unmounts that are still owed precede a removal.
+    h1.ok("docker volume rm remote");
+    let calls = plugin.calls();
+    let unmounts = calls.iter().filter(|call| call.0 == "VolumeDriver.Unmount");
+    assert_eq!(unmounts.count(), 1, "{calls:?}");
     lab.assert_clean();
 }

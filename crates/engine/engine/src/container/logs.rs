@@ -55,6 +55,13 @@ impl Engine {
         plugin.reads_logs().await
     }
 
+    /// If the daemon's default log plugin is not installed, returns the driver that new containers get, and a warning.
+    pub async fn substitute_log_driver(&self) -> Option<(String, String)> {
+        let mut log = LogConfig::default();
+        let warning = self.find_log_plugin(&mut log).await.ok()??;
+        Some((log.r#type, warning))
+    }
+
     /// Checks that the log plugin of a new container is there. If the daemon's default is not installed, the container
     /// keeps its log in files, and the result is a warning.
     pub(crate) async fn find_log_plugin(&self, log: &mut LogConfig) -> Result<Option<String>> {
@@ -80,7 +87,7 @@ impl Engine {
         }
         log.r#type = Defaults::default().log.r#type;
         Ok(Some(format!(
-            "log plugin {name} is not installed: the container's log stays on this host, with driver {}",
+            "log plugin {name} is not installed: containers' logs stay on this host, with driver {}",
             log.r#type
         )))
     }
@@ -164,7 +171,8 @@ impl Engine {
         if !forwards || container.forwards_log.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let (inner, id) = (self.inner.clone(), container.id.clone());
+        let inner = self.inner.clone();
+        let id = container.id.clone();
         let changes = inner.logs.watch(&inner.data_dir(&id)).await?;
         let receiver = match driver {
             Some(driver) => {

@@ -8,6 +8,7 @@
 //! <id>/next/              the first three of an upgrade, until they have replaced the old ones
 //! ```
 
+use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use disk::Survives::PowerCut;
@@ -21,6 +22,7 @@ use crate::files::directory::{ids_in, remove_dir};
 
 const RECORD: &str = "config.json";
 const ROOTFS: &str = "rootfs";
+const PROPAGATED: &str = "propagated-mount";
 const BLOBS: &str = "blobs";
 const NEXT: &str = "next";
 
@@ -78,7 +80,7 @@ impl PluginFolder {
     }
 
     pub fn propagated_mount(&self) -> PathBuf {
-        self.0.join("propagated-mount")
+        self.0.join(PROPAGATED)
     }
 
     pub fn blobs(&self) -> PathBuf {
@@ -126,12 +128,25 @@ impl PluginFolder {
         Ok(())
     }
 
-    /// Unmounts all that the plugin has mounted for the host. Containers keep their own mounts.
+    /// Unmounts all that the plugin has mounted for the host. Containers keep their own mounts, and an administrator's disk stays.
     pub fn unmount(&self) -> Result<()> {
+        self.unmount_except(&[ROOTFS, PROPAGATED])
+    }
+
+    /// A disk stays mounted at each of these parts of the folder.
+    fn unmount_except(&self, parts: &[&str]) -> Result<()> {
         let own = disk::resolve(&self.0);
         let mounts = || {
             let mut mounts = disk::mount_points().doing("list the mounts")?;
             mounts.retain(|path| path.starts_with(&own) && *path != own);
+            for part in parts {
+                let path = own.join(part);
+                // A second mount there is the plugin's, and hides the first.
+                let count = mounts.iter().filter(|other| **other == path).count();
+                if count == 1 && !is_bound_to_itself(&own, part) {
+                    mounts.retain(|other| *other != path);
+                }
+            }
             Ok::<_, Error>(mounts)
         };
         for _ in 0..mounts()?.len() {
@@ -153,10 +168,22 @@ impl PluginFolder {
     /// Removes the plugin. It never enters another file system, and so leaves remote data alone.
     pub(super) fn remove(&self) -> Result<()> {
         let what = format!("remove {}", self.0.display());
-        self.unmount()?;
+        self.unmount_except(&[])?;
         disk::remove_file(&self.0.join(RECORD), PowerCut).doing(&what)?;
         remove_dir(&self.0);
         Ok(())
+    }
+}
+
+/// Whether a mount point shows the folder that it covers. The folder's entry still has that one's inode.
+fn is_bound_to_itself(folder: &Path, name: &str) -> bool {
+    let mut entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let covered = entries.find(|entry| entry.file_name() == name);
+    match (covered, folder.metadata(), folder.join(name).metadata()) {
+        (Some(covered), Ok(folder), Ok(shown)) => {
+            shown.dev() == folder.dev() && shown.ino() == covered.ino()
+        }
+        _ => false,
     }
 }
 

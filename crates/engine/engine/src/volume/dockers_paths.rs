@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use engine_types::{Error, Result};
 
+use crate::files::directory::ids_in;
+
 const DOCKER: &str = "/var/lib/docker";
 
 /// The path to mount for `source`. As long as Docker has files there, those are meant.
@@ -13,12 +15,24 @@ pub(super) fn redirect(source: &str, data_root: &Path) -> Result<String> {
 
 /// Like [`redirect`]. Many plugins also keep their state in Docker's folder of plugins, which this host may lack.
 pub(crate) fn redirect_for_plugin(source: &str, data_root: &Path) -> Result<String> {
-    let plugins = Path::new(DOCKER).join("plugins");
-    match Path::new(source).strip_prefix(&plugins) {
-        Ok(below) if !plugins.exists() => {
-            Ok(data_root.join("plugins").join(below).display().to_string())
-        }
-        _ => redirect(source, data_root),
+    match Path::new(source).strip_prefix(Path::new(DOCKER).join("plugins")) {
+        Ok(below) => Ok(state_of_plugins(Path::new(DOCKER), data_root)
+            .join(below)
+            .display()
+            .to_string()),
+        Err(_) => redirect(source, data_root),
+    }
+}
+
+/// Once plugins have left their state in our folder, they keep that one.
+fn state_of_plugins(docker: &Path, data_root: &Path) -> PathBuf {
+    let dockers = docker.join("plugins");
+    let ours = data_root.join("plugins");
+    let entries = std::fs::read_dir(&ours).into_iter().flatten().count();
+    if dockers.exists() && entries == ids_in(&ours).len() {
+        dockers
+    } else {
+        ours
     }
 }
 
@@ -48,6 +62,20 @@ fn redirect_from(docker: &Path, source: &str, data_root: &Path) -> Result<String
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn plugins_keep_the_folder_that_has_their_state() {
+        let docker = tempfile::tempdir().unwrap();
+        let root = tempfile::tempdir().unwrap();
+        let chosen = || state_of_plugins(docker.path(), root.path());
+        let ours = root.path().join("plugins");
+        std::fs::create_dir_all(ours.join("a".repeat(64))).unwrap();
+        assert_eq!(chosen(), ours);
+        std::fs::create_dir(docker.path().join("plugins")).unwrap();
+        assert_eq!(chosen(), docker.path().join("plugins"));
+        std::fs::write(ours.join("sshfs-state.json"), "{}").unwrap();
+        assert_eq!(chosen(), ours);
+    }
 
     #[test]
     fn dockers_folders_lead_to_ours_unless_docker_has_files_there() {

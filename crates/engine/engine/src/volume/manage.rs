@@ -126,7 +126,12 @@ impl Engine {
         let is_recorded = self.has_volume_record(name)?;
         match self.volume(name).await {
             Err(error) if force && error.kind == ErrorKind::NotFound && !is_recorded => {
+                self.inner.volumes.forget_listed(name);
                 return Ok(());
+            }
+            Err(mut error) if !force && error.kind == ErrorKind::NotFound && is_recorded => {
+                error.message += ": this host still has a record of it, which --force removes";
+                return Err(error);
             }
             Err(error) if !force => return Err(error),
             _ => {}

@@ -18,17 +18,19 @@ impl Volumes {
             .map_err(|error| error.context(format!("error looking up volume plugin {name}")))
     }
 
-    /// Creates a volume in its plugin, unless it is there already.
+    /// Creates a volume in its plugin, unless it is there already. Returns whether it is new.
     pub(super) fn create_in_plugin(
         &self,
         name: &str,
         driver: &str,
         options: &BTreeMap<String, String>,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let plugin = self.plugin(driver)?;
         match wait(plugin.get(name)) {
-            Err(error) if error.kind == ErrorKind::NotFound => wait(plugin.create(name, options)),
-            found => found.map(drop),
+            Err(error) if error.kind == ErrorKind::NotFound => {
+                wait(plugin.create(name, options)).map(|()| true)
+            }
+            found => found.map(|_| false),
         }
     }
 
@@ -61,6 +63,13 @@ impl Volumes {
             .filter(|(plugin, _)| !lacking.contains(plugin));
         let (plugin, _) = silent.find(|(_, names)| names.contains(name))?;
         Some(plugin.clone())
+    }
+
+    /// Takes a volume off the plugins' last lists.
+    pub(super) fn forget_listed(&self, name: &str) {
+        for names in lock(&self.listed).values_mut() {
+            names.remove(name);
+        }
     }
 
     /// Forgets the last list of a plugin that was removed.

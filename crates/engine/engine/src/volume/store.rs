@@ -140,11 +140,14 @@ impl Volumes {
             device::check(options).map_err(|error| error.context(format!("create {name}")))?;
         } else {
             // A plugin that has forgotten a volume gets the options that it was created with.
-            let recorded = self.read(&name, OPTIONS)?.filter(|_| options.is_empty());
-            let created =
-                self.create_in_plugin(&name, &driver, recorded.as_ref().unwrap_or(options));
-            created.map_err(|error| error.context(format!("create {name}")))?;
-            if self.driver(&name)?.is_some() {
+            let mut sent = options.clone();
+            if sent.is_empty() {
+                sent = self.read(&name, OPTIONS)?.unwrap_or_default();
+            }
+            let created = self.create_in_plugin(&name, &driver, &sent);
+            let is_new = created.map_err(|error| error.context(format!("create {name}")))?;
+            let has_new_options = is_new && !options.is_empty();
+            if self.driver(&name)?.is_some() && !has_new_options {
                 return Ok((name, driver));
             }
         }
@@ -191,7 +194,7 @@ impl Volumes {
             )
         };
         for (map, file_name) in [(labels, LABELS), (options, OPTIONS)] {
-            if !map.is_empty() {
+            if !map.is_empty() || folder.join(file_name).exists() {
                 let text = serde_json::to_vec(map).doing(&what)?;
                 write(file_name, &text).doing(&what)?;
             }
@@ -370,9 +373,7 @@ impl Volumes {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             synced => synced.doing(&what)?,
         }
-        if let Some(names) = lock(&self.listed).get_mut(&driver) {
-            names.remove(name);
-        }
+        self.forget_listed(name);
         self.event("destroy", name, &driver);
         Ok(())
     }

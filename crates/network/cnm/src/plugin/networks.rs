@@ -28,13 +28,13 @@ pub(crate) async fn create_network(context: &Context, network: &mut Network) -> 
     plugin.create_network(network).await
 }
 
-/// Tells the plugin that a network is removed. Succeeds if the plugin is no longer installed.
+/// Tells the plugin that a network is removed. Succeeds if the plugin is disabled, or no longer installed.
 pub(crate) async fn delete_network(context: &Context, network: &Network) -> Result<()> {
     match network_plugin(context, network).await {
         Ok(Some(plugin)) => plugin.delete_network(&network.id).await,
         Ok(None) => Ok(()),
-        Err(error) if error.kind == ErrorKind::NotFound => {
-            tracing::warn!(network = %network.name, %error, "removing a network whose plugin is not installed");
+        Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Conflict) => {
+            tracing::warn!(network = %network.name, %error, "removing a network whose plugin is disabled or not installed");
             Ok(())
         }
         Err(error) => Err(error),

@@ -121,7 +121,9 @@ impl Forwarder {
             match sent {
                 Ok(()) => {
                     attempts = 0;
-                    if let Some(plugin) = plugin.as_ref().filter(|_| run != Some(Run::Going)) {
+                    if run != Some(Run::Going)
+                        && let Some(plugin) = &plugin
+                    {
                         plugin.close().await;
                     }
                     if removed_at.is_some() {
