@@ -144,5 +144,11 @@ fn services_work_in_a_swarm_with_an_ordinary_host() {
     h1.restart_daemon().unwrap();
     h1.ok("docker service update -d --label-add 'pontoon.allow.from=outside on 80' web");
     eventually_eq(90, String::new(), || h1.ok("docker ps -q"));
+    wait_until(60, "the next task fails, and says why", || {
+        h1.ok("docker service ps --no-trunc web")
+            .contains("cannot enforce the policies")
+    });
+    // The swarm tries again every five seconds, and the audit needs a host that is at rest.
+    h1.ok("docker service rm web");
     lab.assert_clean_except(|error| error.contains("need eBPF"));
 }
