@@ -109,6 +109,9 @@ def hold(path, protocols, *targets):
             left = max(0, deadline - time.time())
             if not select.select([flow.socket], [], [], left)[0]:
                 faults.add(f"{flow.name} is not reset in time")
+    # A task's exit closes its connections before this host has the news. Datagrams get as much time, but have nothing to wait for.
+    if any("UDP" in flow.kind and flow.task not in tasks for flow in flows):
+        time.sleep(max(0, deadline - time.time()))
     for flow in flows:
         # Each flow that hangs takes long.
         if any(fault.startswith(flow.name) for fault in faults):
