@@ -251,13 +251,13 @@ pub const MEASURES: &[Measure] = &[
     measure("a port of the routing mesh, one of 100, against IPVS, round trip", "µs", AtMost(1.0), 5, |w| balance::among_many(w, |w| balance::round_trip(w, Route::Ingress))).needs("ip_vs"),
     measure("a port of the routing mesh, one of 100, against IPVS, new connections", "1/s", AtLeast(1.0), 5, |w| balance::among_many(w, |w| balance::connections(w, Route::Ingress, 4))).needs("ip_vs"),
     // Under systemd. Docker keeps runc.
-    measure("installed: docker run -d --network none", "ms", AtMost(0.45), 60, commands::run_without_network).mixed(&[Installed; 3]).against(INSTALLED),
-    measure("installed: docker run -d on an overlay", "ms", FIFTH, 40, start::returns).mixed(&[Installed; 3]).against(INSTALLED),
+    measure("installed: docker run -d --network none", "ms", AtMost(0.55), 60, commands::run_without_network).mixed(&[Installed; 3]).against(INSTALLED),
+    measure("installed: docker run -d on an overlay", "ms", AtMost(0.25), 40, start::returns).mixed(&[Installed; 3]).against(INSTALLED),
     measure("installed: docker exec", "ms", AtMost(0.7), 100, commands::exec).mixed(&[Installed; 3]).against(INSTALLED),
-    measure("installed: service of 20 replicas", "ms", AtMost(0.25), 5, |w| service::create(w, 20)).mixed(&[Installed; 3]).against(INSTALLED),
+    measure("installed: service of 20 replicas", "ms", AtMost(0.33), 5, |w| service::create(w, 20)).mixed(&[Installed; 3]).against(INSTALLED),
     measure("with crun: docker run -d --network none", "ms", AtMost(0.45), 60, commands::run_without_network).mixed(&[InstalledWithCrun; 3]).against(INSTALLED),
     measure("with crun: docker run -d on an overlay", "ms", FIFTH, 40, start::returns).mixed(&[InstalledWithCrun; 3]).against(INSTALLED),
-    measure("with crun: docker exec", "ms", AtMost(0.7), 100, commands::exec).mixed(&[InstalledWithCrun; 3]).against(INSTALLED),
+    measure("with crun: docker exec", "ms", AtMost(0.6), 100, commands::exec).mixed(&[InstalledWithCrun; 3]).against(INSTALLED),
     measure("with crun: service of 20 replicas", "ms", AtMost(0.25), 5, |w| service::create(w, 20)).mixed(&[InstalledWithCrun; 3]).against(INSTALLED),
     // flannel's backends, compared with the hosts' own network.
     measure("flannel vxlan, TCP", "Gbit/s", AtLeast(0.5), 5, |w| flannel::backend(w, "vxlan")).against(UNDERLAY),

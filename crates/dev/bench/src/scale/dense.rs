@@ -8,10 +8,10 @@ use lab::{Host, Lab};
 use serde_json::json;
 
 use super::host;
-use crate::api;
 use crate::sharing::wait;
 use crate::statistics::percentile;
 use crate::versions;
+use crate::{api, installed};
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -23,6 +23,9 @@ pub struct Options {
     /// The OCI runtime
     #[arg(long, default_value = "runc")]
     runtime: String,
+    /// Measures only starts, of Pontoon as it is installed under systemd. The runtime is runc or crun
+    #[arg(long, conflicts_with = "idle")]
+    installed: bool,
     /// Seconds to measure the idle daemon [default: enough for one comparison of all rows with the kernel]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     idle: Option<u64>,
@@ -32,11 +35,7 @@ pub fn run(options: &Options) -> Result<()> {
     println!("{}", versions::describe(&options.pontoon));
     let lab = Lab::in_memory(&[1])?;
     let host = lab.host("h1")?;
-    let runtime = format!("--add-runtime=measured={}", options.runtime);
-    host.spawn_pontoon(
-        &options.pontoon.canonicalize()?,
-        &["--log-level=warn", &runtime, "--default-runtime=measured"],
-    )?;
+    start_daemon(&host, options)?;
     host.import_busybox()?;
     host.docker_ok(&format!("swarm init --advertise-addr {}", host.addr))?;
     host.docker_ok("network create -d overlay --attachable --subnet 10.100.0.0/16 big")?;
@@ -47,6 +46,10 @@ pub fn run(options: &Options) -> Result<()> {
             .collect::<Result<_>>()?;
         started = count;
         let start = percentile(took[took.len() - 21..].to_vec(), 50);
+        if options.installed {
+            println!("{count} containers: a start {start:.0} ms");
+            continue;
+        }
         let pid = host.daemon_pid().context("the daemon has ended")?;
         let seconds = options.idle.unwrap_or(60 + u64::from(count) * 4 / 10);
         let idle = host::idle(&[&host], Duration::from_secs(seconds))?;
@@ -66,6 +69,31 @@ pub fn run(options: &Options) -> Result<()> {
     let left = lab.down();
     ensure!(left.is_empty(), "left behind: {}", left.join(", "));
     Ok(())
+}
+
+fn start_daemon(host: &Host, options: &Options) -> Result<()> {
+    let program = options.pontoon.canonicalize()?;
+    let runtime = options.runtime.as_str();
+    if options.installed {
+        ensure!(
+            ["runc", "crun"].contains(&runtime),
+            "--installed needs the runtime runc or crun"
+        );
+        installed::pontoon(host, &program)?;
+        if runtime == "crun" {
+            installed::add_crun(host)?;
+        }
+        return Ok(());
+    }
+    // Under another name, runc would get the whole seccomp profile.
+    if runtime == "runc" {
+        return host.spawn_pontoon(&program, &["--log-level=warn", "--default-runtime=runc"]);
+    }
+    let added = format!("--add-runtime=measured={runtime}");
+    host.spawn_pontoon(
+        &program,
+        &["--log-level=warn", &added, "--default-runtime=measured"],
+    )
 }
 
 /// Creates and starts a container.
