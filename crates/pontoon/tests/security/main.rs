@@ -16,3 +16,5 @@ mod policy_labels;
 mod policy_model;
 mod policy_names;
 mod removed_manager;
+#[cfg(target_arch = "x86_64")]
+mod split_filter;

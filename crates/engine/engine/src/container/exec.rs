@@ -9,6 +9,7 @@ use engine_types::container::ExecOptions;
 use engine_types::{Error, Result};
 use serde_json::{Value, json};
 
+use crate::container::launch;
 use crate::container::user::resolve_user;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking, lock};
@@ -76,7 +77,11 @@ impl Engine {
         client: Option<Client>,
     ) -> Result<Started, Failure> {
         let tty = terminal.is_some();
-        let process = self.process_spec(container, exec, terminal).await?;
+        let spec = std::fs::read(self.inner.bundle(&container.id).join("config.json"));
+        let spec = spec.doing("read the container's configuration")?;
+        let spec: Value =
+            serde_json::from_slice(&spec).doing("read the container's configuration")?;
+        let process = self.process_spec(container, &spec, exec, terminal).await?;
         let bundle = self.exec_bundle(exec);
         std::fs::create_dir_all(&bundle).doing("create the exec's directory")?;
         let process = serde_json::to_vec(&process).doing("encode the process")?;
@@ -84,8 +89,10 @@ impl Engine {
         let runtime = container.with(|record| record.host_config.runtime.clone());
         let attached = client.is_some();
         let is_runc = self.inner.runtimes.is_runc(&runtime).await;
-        let mut started = self.inner.runtimes.conmon(
+        let mut started = launch::exec(
+            &self.inner.runtimes,
             &runtime,
+            &spec,
             &Conmon {
                 id: &container.id,
                 unit: &exec.id,
@@ -101,7 +108,8 @@ impl Engine {
                     .then(|| container.with(|record| record.host_config.oom_score_adj)),
                 kind: Kind::Exec { attached },
             },
-        )?;
+        )
+        .await?;
         if let Some(client) = client {
             started.go().await?;
             started.attachable().await?;
@@ -151,6 +159,7 @@ impl Engine {
     async fn process_spec(
         &self,
         container: &Container,
+        spec: &Value,
         exec: &Exec,
         terminal: Option<Terminal>,
     ) -> Result<Value> {
@@ -190,10 +199,6 @@ impl Engine {
             "oomScoreAdj": record.host_config.oom_score_adj,
         });
         // That of the running process, which an earlier release may have started without one.
-        let spec = std::fs::read(self.inner.bundle(&container.id).join("config.json"));
-        let spec = spec.doing("read the container's configuration")?;
-        let spec: Value =
-            serde_json::from_slice(&spec).doing("read the container's configuration")?;
         if let Some(profile) = spec["process"].get("apparmorProfile") {
             process["apparmorProfile"] = profile.clone();
         }

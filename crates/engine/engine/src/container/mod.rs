@@ -10,6 +10,7 @@ pub(crate) mod filesystem;
 pub(crate) mod health;
 pub(crate) mod image_defaults;
 pub(crate) mod inspect;
+mod launch;
 pub(crate) mod list;
 pub(crate) mod logs;
 pub(crate) mod ports;

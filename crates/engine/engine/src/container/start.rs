@@ -13,7 +13,7 @@ use std::time::Instant;
 use engine_types::{Error, Result, Time};
 
 use crate::container::exit::has_policy;
-use crate::container::health;
+use crate::container::{health, launch};
 use crate::engine::Engine;
 use crate::error::{Doing, blocking, lock};
 use crate::metrics::Action;
@@ -175,9 +175,6 @@ impl Engine {
             systemd::put_in_scope(&mut config, parent, &container.id, signal, seconds);
         }
         let bundle = inner.bundle(&container.id);
-        let text = serde_json::to_vec(&config).doing("encode the runtime's configuration")?;
-        std::fs::write(bundle.join("config.json"), text)
-            .doing("write the runtime's configuration")?;
 
         // Before the lock, because a plugin may take its time.
         let log = self.prepare_log(container).await?;
@@ -186,23 +183,22 @@ impl Engine {
         let sources = binds.map(|m| m.point.source.as_str());
         let held = api_socket::hand_over(&inner.config.api_sockets, sources, &bundle)?;
         let stdin_once = record.config.stdin_once;
-        let mut conmon = inner.runtimes.conmon(
-            &host.runtime,
-            &Conmon {
-                id: &container.id,
-                unit: &container.id,
-                name: &record.name,
-                bundle: &bundle,
-                tty: record.config.tty,
-                stdin: record.config.open_stdin,
-                keep_stdin: record.config.open_stdin && !stdin_once,
-                log,
-                kind: Kind::Container,
-                oom_score_adj: None,
-                in_scope,
-                held: &held,
-            },
-        )?;
+        let conmon = Conmon {
+            id: &container.id,
+            unit: &container.id,
+            name: &record.name,
+            bundle: &bundle,
+            tty: record.config.tty,
+            stdin: record.config.open_stdin,
+            keep_stdin: record.config.open_stdin && !stdin_once,
+            log,
+            kind: Kind::Container,
+            oom_score_adj: None,
+            in_scope,
+            held: &held,
+        };
+        let mut conmon =
+            launch::container(&inner.runtimes, &host.runtime, &config, &conmon).await?;
         let pid = match conmon.pid().await {
             Ok(pid) => pid,
             Err(error) => {

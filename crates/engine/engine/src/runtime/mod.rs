@@ -11,6 +11,7 @@ pub(crate) mod device_filter;
 pub(crate) mod exit_codes;
 pub(crate) mod failure;
 pub(crate) mod oci;
+pub(crate) mod outer_filter;
 pub(crate) mod process;
 pub(crate) mod programs;
 pub(crate) mod runc_escapes;

@@ -124,11 +124,16 @@ impl Runtimes {
 
     /// Whether a runtime needs none of the precautions for crun. Some hosts install crun as `runc`.
     pub async fn is_runc(&self, name: &str) -> bool {
-        name == "runc"
-            && self
-                .ask(name, "--version")
-                .await
-                .starts_with("runc version")
+        self.runc_version(name).await.is_some()
+    }
+
+    /// The output of `runc --version`, if the runtime is runc.
+    pub async fn runc_version(&self, name: &str) -> Option<String> {
+        if name != "runc" {
+            return None;
+        }
+        let version = self.ask(name, "--version").await;
+        version.starts_with("runc version").then_some(version)
     }
 
     /// Whether crun has created a container, under whatever name or wrapper. Only crun writes this file.

@@ -107,34 +107,40 @@ const NEVER: &str = "add_key keyctl request_key io_uring_setup io_uring_enter io
     kexec_file_load migrate_pages move_pages pivot_root swapon swapoff sysfs userfaultfd uselib ustat";
 
 /// The newest address family, `AF_MCTP`.
-const LAST_FAMILY: u64 = 45;
+const LAST_FAMILY: u32 = 45;
 /// Obsolete protocols from `AF_AX25` to `AF_CAIF`, the kernel's ciphers (`AF_ALG`), and the way to the hypervisor (`AF_VSOCK`).
-const REFUSED_FAMILIES: [u64; 14] = [3, 4, 5, 6, 11, 12, 19, 20, 23, 25, 34, 37, 38, 40];
+const REFUSED_FAMILIES: [u32; 14] = [3, 4, 5, 6, 11, 12, 19, 20, 23, 25, 34, 37, 38, 40];
 /// Linux, its 32-bit form, both with `UNAME26`, and the query. None switches off address space
 /// randomization.
-const PERSONALITIES: [u64; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
+pub(super) const PERSONALITIES: [u32; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 /// The `CLONE_NEW*` flags of `clone`.
-const NAMESPACE_FLAGS: u64 = 0x7e02_0000;
-const EPERM: u32 = 1;
-const ENOSYS: u32 = 38;
+const NAMESPACE_FLAGS: u32 = 0x7e02_0000;
+pub(super) const EPERM: u32 = 1;
+pub(super) const ENOSYS: u32 = 38;
+
+/// The calls that a container may make with any arguments.
+pub(super) fn allowed(machine: &Machine<'_>) -> BTreeSet<&'static str> {
+    let (_, own_calls) = architecture(machine.architecture);
+    let granted = BY_CAPABILITY.iter().filter(|(name, _)| machine.has(name));
+    let groups = ALWAYS.iter().chain(granted.map(|(_, calls)| calls));
+    groups
+        .chain([&own_calls])
+        .flat_map(|calls| calls.split_whitespace())
+        .collect()
+}
+
+/// The address families of `socket`. They form no range: a filter compares 64 bits, of which the kernel reads only 32.
+pub(super) fn families() -> impl Iterator<Item = u32> {
+    (0..=LAST_FAMILY).filter(|family| !REFUSED_FAMILIES.contains(family))
+}
 
 /// The filter in the OCI runtime's format.
 pub(super) fn filter(machine: &Machine<'_>) -> Value {
-    let has = |name: &str| machine.capabilities.iter().any(|c| c == name);
-    let (architectures, own_calls) = architecture(machine.architecture);
-    let granted = BY_CAPABILITY.iter().filter(|(name, _)| has(name));
-    let groups = ALWAYS.iter().chain(granted.map(|(_, calls)| calls));
-    let names = groups
-        .chain([&own_calls])
-        .flat_map(|calls| calls.split_whitespace());
-    let names = BTreeSet::from_iter(names);
-    let mut rules = vec![json!({"names": names, "action": "SCMP_ACT_ALLOW"})];
-    // No range: the filter compares 64 bits, of which the kernel reads only 32.
-    let families = (0..=LAST_FAMILY).filter(|family| !REFUSED_FAMILIES.contains(family));
-    rules.extend(families.map(|family| allow_if("socket", 0, "SCMP_CMP_EQ", family)));
+    let mut rules = vec![json!({"names": allowed(machine), "action": "SCMP_ACT_ALLOW"})];
+    rules.extend(families().map(|family| allow_if("socket", 0, "SCMP_CMP_EQ", family)));
     rules.extend(PERSONALITIES.map(|value| allow_if("personality", 0, "SCMP_CMP_EQ", value)));
-    if !has("CAP_SYS_ADMIN") {
-        let flags = u8::from(machine.architecture == "s390x");
+    if !machine.has("CAP_SYS_ADMIN") {
+        let flags = clone_flags(machine);
         // The masked flags must be 0.
         rules.push(allow_if(
             "clone",
@@ -142,14 +148,12 @@ pub(super) fn filter(machine: &Machine<'_>) -> Value {
             "SCMP_CMP_MASKED_EQ",
             NAMESPACE_FLAGS,
         ));
-        // Filters cannot read the flags of `clone3`, which are in memory. With ENOSYS, programs
-        // fall back to `clone`.
-        rules.push(json!({"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS}));
+        rules.push(hide_clone3());
     }
     json!({
         "defaultAction": "SCMP_ACT_ERRNO",
         "defaultErrnoRet": EPERM,
-        "architectures": architectures,
+        "architectures": architecture(machine.architecture).0,
         "syscalls": rules,
     })
 }
@@ -158,44 +162,66 @@ pub(super) fn filter(machine: &Machine<'_>) -> Value {
 pub(super) fn filter_for_crun(machine: &Machine<'_>) -> Value {
     let mut filter = filter(machine);
     let mut rules = filter["syscalls"].as_array().cloned().unwrap_or_default();
-    let has_rule = |name: &str| {
-        let mut names = rules
-            .iter()
-            .filter_map(|rule| rule["names"].as_array())
-            .flatten();
-        names.any(|other| other == name)
-    };
-    let known = BY_CAPABILITY.iter().map(|(_, calls)| *calls).chain([NEVER]);
-    let names: BTreeSet<_> = known
-        .flat_map(str::split_whitespace)
-        .filter(|name| !has_rule(name))
-        .collect();
-    let refuse = |names: Value, args: Value| json!({"names": names, "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM, "args": args});
-    rules.push(refuse(json!(names), json!([])));
+    rules.extend(refusals(machine));
     for family in REFUSED_FAMILIES {
         let is_family = json!([{"index": 0, "op": "SCMP_CMP_EQ", "value": family}]);
-        rules.push(refuse(json!(["socket"]), is_family));
-    }
-    if !machine
-        .capabilities
-        .iter()
-        .any(|name| name == "CAP_SYS_ADMIN")
-    {
-        let index = u8::from(machine.architecture == "s390x");
-        for flag in (0..32)
-            .map(|bit| 1u64 << bit)
-            .filter(|flag| NAMESPACE_FLAGS & flag != 0)
-        {
-            let has_flag = json!([{"index": index, "op": "SCMP_CMP_MASKED_EQ", "value": flag, "valueTwo": flag}]);
-            rules.push(refuse(json!(["clone"]), has_flag));
-        }
+        rules.push(refuse(&["socket"], is_family));
     }
     filter["syscalls"] = rules.into();
     filter["defaultErrnoRet"] = ENOSYS.into();
     filter
 }
 
-fn allow_if(call: &str, argument: u8, op: &str, value: u64) -> Value {
+/// The inner half of a [split filter](super::split_filter): it allows all but the known calls that the profile refuses.
+///
+/// It has no rule for `socket`, because libseccomp would apply that to all sockets of 32-bit x86 programs.
+pub(super) fn deny_list(machine: &Machine<'_>) -> Value {
+    let mut rules = refusals(machine);
+    if !machine.has("CAP_SYS_ADMIN") {
+        rules.push(hide_clone3());
+    }
+    json!({
+        "defaultAction": "SCMP_ACT_ALLOW",
+        "architectures": architecture(machine.architecture).0,
+        "syscalls": rules,
+    })
+}
+
+/// Rules against the known calls that a container may not make, and against `clone` with a new namespace.
+fn refusals(machine: &Machine<'_>) -> Vec<Value> {
+    let allowed = allowed(machine);
+    let known = BY_CAPABILITY.iter().map(|(_, calls)| *calls).chain([NEVER]);
+    let names: BTreeSet<_> = known
+        .flat_map(str::split_whitespace)
+        .filter(|name| !allowed.contains(name) && !["clone", "clone3"].contains(name))
+        .collect();
+    let mut rules = vec![refuse(&Vec::from_iter(names), json!([]))];
+    if !machine.has("CAP_SYS_ADMIN") {
+        let index = clone_flags(machine);
+        let bits = (0..32).map(|bit| 1u32 << bit);
+        for flag in bits.filter(|flag| NAMESPACE_FLAGS & flag != 0) {
+            let has_flag = json!([{"index": index, "op": "SCMP_CMP_MASKED_EQ", "value": flag, "valueTwo": flag}]);
+            rules.push(refuse(&["clone"], has_flag));
+        }
+    }
+    rules
+}
+
+/// The argument of `clone` that has its flags.
+fn clone_flags(machine: &Machine<'_>) -> u8 {
+    u8::from(machine.architecture == "s390x")
+}
+
+/// Filters cannot read the flags of `clone3`, which are in memory. With `ENOSYS`, programs fall back to `clone`.
+fn hide_clone3() -> Value {
+    json!({"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS})
+}
+
+fn refuse(names: &[&str], args: Value) -> Value {
+    json!({"names": names, "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM, "args": args})
+}
+
+fn allow_if(call: &str, argument: u8, op: &str, value: u32) -> Value {
     json!({"names": [call], "action": "SCMP_ACT_ALLOW",
            "args": [{"index": argument, "op": op, "value": value}]})
 }

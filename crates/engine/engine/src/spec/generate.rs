@@ -7,7 +7,7 @@ use super::devices::Device;
 use super::environment::environment;
 use super::facts::Facts;
 use super::security::{hidden_paths, no_new_privileges};
-use super::{capabilities, mounts, namespaces, resources, seccomp};
+use super::{capabilities, mounts, namespaces, resources, seccomp, split_filter};
 use crate::model::record::Record;
 use crate::runtime::cgroup;
 
@@ -46,6 +46,8 @@ pub(crate) fn generate(record: &Record, facts: &Facts<'_>) -> Result<Value> {
         spec["hostname"] = json!(facts.hostname);
     }
     if let Some(annotations) = &host.annotations {
+        let mut annotations = annotations.clone();
+        annotations.remove(split_filter::MARK);
         spec["annotations"] = json!(annotations);
     }
     Ok(spec)

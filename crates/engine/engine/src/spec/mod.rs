@@ -16,6 +16,7 @@ mod profile;
 pub(crate) mod resources;
 pub(crate) mod seccomp;
 pub(crate) mod security;
+pub(crate) mod split_filter;
 pub(crate) mod user;
 
 #[cfg(test)]

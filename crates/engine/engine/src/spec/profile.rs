@@ -64,6 +64,12 @@ pub(super) struct Machine<'a> {
     pub capabilities: &'a [String],
 }
 
+impl Machine<'_> {
+    pub fn has(&self, capability: &str) -> bool {
+        self.capabilities.iter().any(|held| held == capability)
+    }
+}
+
 /// Translates a profile. `None` if it filters nothing.
 pub(super) fn translate(text: &str, machine: &Machine<'_>) -> Result<Option<Value>> {
     let invalid = |text: &str| Error::invalid(format!("invalid seccomp profile: {text}"));
