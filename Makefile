@@ -233,6 +233,7 @@ NODES ?= 10000
 scale:
 	@scripts/setup bench
 	scripts/bench scale dense target/release/pontoon
+	scripts/bench scale dense target/release/pontoon --installed
 	scripts/bench scale swarm target/release/pontoon
 	scripts/bench scale swarm target/release/pontoon --etcd
 	scripts/bench scale swarm target/release/pontoon --anywhere --services 100 --nodes 400

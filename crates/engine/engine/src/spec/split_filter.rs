@@ -1,4 +1,4 @@
-//! The built-in seccomp profile as two filters. runc needs a third of a start to compile the whole profile, and half of an exec.
+//! The built-in seccomp profile as two filters. Otherwise runc compiles the whole profile for each start and each exec.
 //!
 //! ```text
 //!   daemon ── loads the outer filter ─► conmon ─► runc ── loads the inner filter ─► the container's process
