@@ -45,7 +45,8 @@ pub(super) async fn exec(
         // runc knows only the inner filter, so there is no way back to the whole profile.
         return under(&outer, start).doing("load the container's seccomp filter")?;
     }
-    // The container may restart with a split filter before runc joins it. To the whole profile, the outer filter adds nothing.
+    // The container may restart with a split filter before runc joins it. If it does not, the outer filter
+    // refuses nothing that the whole profile allows.
     if let Some((_, outer)) = split(runtimes, runtime, spec).await
         && let Ok(started) = under(&outer, start)
     {

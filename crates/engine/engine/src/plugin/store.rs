@@ -133,7 +133,7 @@ impl PluginFolder {
         self.unmount_except(&[ROOTFS, PROPAGATED])
     }
 
-    /// A disk stays mounted at each of these parts of the folder.
+    /// Unmounts everything below the plugin's folder, except an administrator's disk at one of these `parts`.
     fn unmount_except(&self, parts: &[&str]) -> Result<()> {
         let own = disk::resolve(&self.0);
         let mounts = || {

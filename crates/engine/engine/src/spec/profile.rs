@@ -134,7 +134,7 @@ pub(super) fn translate(text: &str, machine: &Machine<'_>) -> Result<Option<Valu
 
 impl Condition {
     fn all(&self, architecture: &str, machine: &Machine<'_>) -> bool {
-        let has = |name: &String| machine.capabilities.contains(name);
+        let has = |name: &String| machine.has(name);
         let is =
             |arches: &Vec<String>| arches.is_empty() || arches.iter().any(|a| a == architecture);
         self.arches.as_ref().is_none_or(is)
@@ -144,11 +144,7 @@ impl Condition {
 
     fn any(&self, architecture: &str, machine: &Machine<'_>) -> bool {
         self.arches.iter().flatten().any(|a| a == architecture)
-            || self
-                .caps
-                .iter()
-                .flatten()
-                .any(|name| machine.capabilities.contains(name))
+            || self.caps.iter().flatten().any(|name| machine.has(name))
             || self.newer(machine) == Some(true)
     }
 

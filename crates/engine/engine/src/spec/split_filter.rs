@@ -5,8 +5,10 @@
 //! ```
 //!
 //! Filters are inherited, and the strictest answer counts. The outer one is the profile's allow-list plus the calls that runc
-//! needs. The inner one, in `config.json`, is a short deny-list that has those calls. Because a process of `runc exec` by hand gets
-//! only this half, it also has the other known calls that the profile refuses, but not its rules for `socket` and `personality`.
+//! needs. The inner one, in `config.json`, is a short deny-list that refuses those calls again.
+//!
+//! A process that somebody starts with `runc exec` gets only the inner filter. So that filter also refuses the other known calls
+//! that the profile refuses. It has no rules for `socket` and `personality`.
 //!
 //! Only amd64 has the split.
 
@@ -24,7 +26,7 @@ use super::profile::Machine;
 /// An annotation of a configuration that has only the inner filter.
 pub(super) const MARK: &str = "org.pontoon.seccomp.split";
 
-/// What runc calls to set up a container or an exec. libseccomp 2.5.2 knows all of these names.
+/// The system calls that runc needs to set up a container or an exec. libseccomp 2.5.2 knows all of these names.
 const OF_RUNC: &str =
     "bpf chroot clone clone3 fsconfig fsmount fsopen fspick keyctl mount mount_setattr move_mount
     open_tree pidfd_getfd pivot_root setdomainname sethostname setns umount2 unshare";
@@ -39,7 +41,7 @@ const AUDIT_ARCH_X86_64: u32 = 0xc000_003e;
 const AUDIT_ARCH_I386: u32 = 0x4000_0003;
 /// The numbers of x32 begin here. They belong to the architecture x86_64.
 const X32: u32 = 0x4000_0000;
-/// More than an ABI has.
+/// No ABI has this many system calls.
 const CALLS: u32 = 1024;
 
 /// Whether this output of `runc --version` promises that the inner filter refuses all of [`OF_RUNC`]. runc skips the names that its
