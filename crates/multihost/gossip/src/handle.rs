@@ -1,6 +1,7 @@
 //! The handle through which the rest of the daemon uses gossip.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -37,6 +38,12 @@ impl Gossip {
     /// with long round trips.
     pub fn set_slowdown(&self, factor: u32) {
         self.handle.with(|agent, _| agent.set_slowdown(factor));
+    }
+
+    /// Keeps a silent node for this much longer if its host still accepts connections. Its agent is frozen then, but its
+    /// containers run.
+    pub fn set_respite(&self, respite: Duration) {
+        self.handle.with(|agent, _| agent.set_respite(respite));
     }
 
     /// Replaces the key ring, for key rotation; the first key becomes the primary. If any key has an invalid length, the

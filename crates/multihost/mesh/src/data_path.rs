@@ -22,6 +22,8 @@ use crate::records::{Records, Tunnel};
 /// Longest packet in the tunnel. With all headers around it, it fits into 1460 bytes, the smallest MTU of the large clouds.
 pub const MTU: u32 = 1398;
 const INTERVAL: Duration = Duration::from_secs(2);
+/// Beside Docker, systemd replaces a frozen service within this time. Until then the other hosts keep its containers.
+const RESPITE: Duration = Duration::from_secs(12);
 /// Addresses by which the tunnel's peers see this host, that others are told of.
 const MAX_SEEN: usize = 8;
 
@@ -129,6 +131,7 @@ impl DataPath {
                 vtep: own.into(),
                 keys: vec![self.node.secret.key::<32>("gossip").into()],
                 tunnel_netns: None,
+                respite: RESPITE,
                 is_moving: false,
             };
             let started = PeerGossip::start(settings, self.networks.clone(), self.stand_in.clone());

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use engine_types::{Error, Result};
 use gossip::{Event, Gossip};
@@ -24,6 +25,9 @@ pub struct Settings {
     /// The network namespace of a swarm's tunnel, if the addresses are in it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tunnel_netns: Option<PathBuf>,
+    /// See [`Gossip::set_respite`].
+    #[serde(default)]
+    pub respite: Duration,
     /// All nodes are moving to other addresses, so some are still missing when this one has joined.
     #[serde(skip)]
     pub is_moving: bool,
@@ -41,11 +45,14 @@ impl Settings {
         };
         let failed = |e| Error::system(format!("start the gossip agent on {bind}: {e}"));
         let Some(netns) = &self.tunnel_netns else {
-            return Gossip::start(config).await.map_err(failed);
+            let (agent, events) = Gossip::start(config).await.map_err(failed)?;
+            agent.set_respite(self.respite);
+            return Ok((agent, events));
         };
         let runtime = tokio::runtime::Handle::current();
         let started = netstate::run_in_netns(netns, || runtime.block_on(Gossip::start(config)));
         let (agent, events) = started.map_err(Error::system)?.map_err(failed)?;
+        agent.set_respite(self.respite);
         agent.set_slowdown(SLOWDOWN_IN_TUNNEL);
         Ok((agent, events))
     }

@@ -122,6 +122,11 @@ impl Agent {
         self.next_reconnect = now;
     }
 
+    /// See [`crate::Gossip::set_respite`].
+    pub fn set_respite(&mut self, respite: Duration) {
+        self.swim.set_respite(respite);
+    }
+
     /// See [`crate::Gossip::set_slowdown`].
     pub fn set_slowdown(&mut self, factor: u32) {
         self.swim.set_slowdown(factor);

@@ -64,10 +64,13 @@ impl Agent {
 
     /// An outgoing stream is open. Returns what to write, or `None` if the stream is no longer needed.
     pub fn handle_connected(&mut self, now: Instant, id: StreamId) -> Option<Outgoing> {
-        let (_, exchange) = self.streams.get(&id)?;
+        let (to, exchange) = self.streams.get(&id)?;
         let (message, expects_reply) = match exchange {
             Exchange::PushPull { join } => (self.local_state(now, *join), true),
-            Exchange::Ping { message, .. } => (message.clone(), true),
+            Exchange::Ping { message, .. } => {
+                self.swim.handle_stream_open(*to);
+                (message.clone(), true)
+            }
             Exchange::BulkSync {
                 peer,
                 networks,

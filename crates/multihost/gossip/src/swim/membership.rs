@@ -350,6 +350,7 @@ impl Swim {
                 .and_then(|m| m.suspicion.as_mut());
             if suspicion.is_some_and(Suspicion::make_last_call) {
                 self.challenge(&accusation.node);
+                self.check_for_frozen_agent(&accusation.node);
                 continue;
             }
             tracing::debug!(

@@ -11,6 +11,7 @@ use super::{
     members::Member,
     prober::{ForwardedPing, PROBE_INTERVAL, Probe},
     state::{Action, Swim},
+    suspicion::LAST_CALL,
 };
 use crate::{
     broadcast::pick,
@@ -36,6 +37,38 @@ impl Swim {
 
     pub fn set_slowdown(&mut self, factor: u32) {
         self.prober.slowdown = factor.max(1);
+    }
+
+    pub fn set_respite(&mut self, respite: Duration) {
+        self.prober.respite = respite;
+    }
+
+    /// The kernel accepts connections for a frozen agent, but not for one that has ended.
+    pub(super) fn check_for_frozen_agent(&mut self, name: &str) {
+        if self.prober.respite.is_zero() {
+            return;
+        }
+        let seq = self.next_seq();
+        if let Some(member) = self.members.get(name) {
+            self.actions.push_back(Action::StreamPing {
+                to: member.alive.addr,
+                seq,
+                message: self.ping(seq, name).encode(),
+                timeout: LAST_CALL,
+            });
+        }
+    }
+
+    /// The host of a member has accepted the connection for a ping.
+    pub fn handle_stream_open(&mut self, addr: SocketAddr) {
+        let names = Vec::from_iter(self.members.at(addr).map(|m| m.alive.node.clone()));
+        for name in names {
+            if let Some(member) = self.members.get_mut(&name)
+                && let Some(suspicion) = &mut member.suspicion
+            {
+                suspicion.grant_respite(self.prober.respite);
+            }
+        }
     }
 
     fn ping(&self, seq: u32, node: &str) -> Ping {

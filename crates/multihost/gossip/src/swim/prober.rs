@@ -18,6 +18,8 @@ pub struct Prober {
     pub next: Instant,
     /// The factor by which probes are rarer and wait longer than memberlist's on a LAN.
     pub slowdown: u32,
+    /// How much longer a suspect may stay silent if its host accepts connections.
+    pub respite: Duration,
     pub current: Option<Probe>,
     /// Pings sent for other nodes, by the sequence number that we used.
     pub forwarded_pings: BTreeMap<u32, ForwardedPing>,
@@ -53,6 +55,7 @@ impl Prober {
             round: Vec::new(),
             next: now + PROBE_INTERVAL.mul_f64(rng.random()),
             slowdown: 1,
+            respite: Duration::ZERO,
             current: None,
             forwarded_pings: BTreeMap::new(),
             recheck_pings: BTreeMap::new(),

@@ -12,7 +12,7 @@ const SUSPICION_MULT: u32 = 4;
 /// memberlist's `SuspicionMaxTimeoutMult`.
 const MAX_TIMEOUT_MULT: u32 = 6;
 /// Gossip may miss a node, and with it a refutation. So the suspect is asked directly this long before the deadline.
-const LAST_CALL: Duration = Duration::from_millis(500);
+pub const LAST_CALL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub struct Suspicion {
@@ -23,6 +23,8 @@ pub struct Suspicion {
     /// Names of the nodes that suspect the member, including the first one.
     accusers: BTreeSet<String>,
     has_had_last_call: bool,
+    /// The time that was added for an agent that seems to be frozen.
+    respite: Duration,
 }
 
 impl Suspicion {
@@ -37,6 +39,7 @@ impl Suspicion {
             needed: if nodes < needed + 2 { 0 } else { needed },
             accusers: BTreeSet::from([accuser]),
             has_had_last_call: false,
+            respite: Duration::ZERO,
         }
     }
 
@@ -58,15 +61,24 @@ impl Suspicion {
         !std::mem::replace(&mut self.has_had_last_call, true)
     }
 
+    /// Postpones the verdict once, and with it the last call.
+    pub fn grant_respite(&mut self, respite: Duration) {
+        if self.respite < respite {
+            self.respite = respite;
+            self.has_had_last_call = false;
+        }
+    }
+
     fn deadline(&self) -> Instant {
+        let start = self.start + self.respite;
         if self.needed == 0 {
-            return self.start + self.min;
+            return start + self.min;
         }
         let confirmed = (self.accusers.len() - 1) as f64;
         let fraction = (confirmed + 1.0).ln() / (self.needed as f64 + 1.0).ln();
         let max = self.min * MAX_TIMEOUT_MULT;
         let timeout = max - (max - self.min).mul_f64(fraction.min(1.0));
-        self.start + timeout.max(self.min)
+        start + timeout.max(self.min)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{address, answer, assert_clean, assert_refused, lab, mesh, server};
+use super::{address, answer, assert_clean, assert_refused, lab, mesh, pings, server};
 use crate::common::{Shell as _, connect, eventually_eq};
 
 const PID: &str = "systemctl show -P MainPID pontoon-mesh";
@@ -96,6 +96,24 @@ fn docker_starts_in_each_broken_state_and_the_meshs_containers_follow() {
         });
     }
     assert_clean(lab, &[&m1]);
+}
+
+#[lab::test(full, busy)]
+fn no_packet_is_lost_while_a_frozen_program_is_replaced() {
+    let Some(lab) = lab(2) else { return };
+    let [h1, h2] = lab.hosts();
+    let [m1, m2] = mesh([&h1, &h2]);
+    h1.ok(&server("client", "--network net"));
+    h2.ok(&server("db", "--network net"));
+    let monitor = pings(&m1, "client", &address(&h2, "db"));
+    let before = m2.ok(PID);
+    m2.ok(&format!("kill -STOP {before}"));
+    m2.ok(&format!(
+        "timeout 30 tail --pid {before} -f /dev/null && systemctl start pontoon-mesh"
+    ));
+    assert_eq!(answer(&h1, "client", "db 80"), "db");
+    assert_eq!(monitor.lost(), [""; 0]);
+    assert_clean(lab, &[&m1, &m2]);
 }
 
 #[lab::test(full, busy)]

@@ -477,6 +477,7 @@ impl Anywhere {
             vtep: in_tunnel.unwrap_or(addresses.data_path),
             keys: state.gossip_keys.clone(),
             tunnel_netns: in_tunnel.is_some().then(|| self.tunnel.netns()),
+            respite: Duration::ZERO,
             is_moving: state.is_gossip_moving,
         };
         let started = PeerGossip::start(settings, self.networks.clone(), self.stand_in.clone());
