@@ -1,5 +1,7 @@
 //! The two seccomp filters of a container answer as the one that runc compiles from the whole profile.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::ptr::null_mut;
 
 use lab::Host;
@@ -236,6 +238,39 @@ fn compare_with_whole_profile(runc: &str) {
             "grep -sh '^Seccomp:' /proc/{daemon}/task/*/status | sort -u"
         )),
         "Seccomp:\t0"
+    );
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_wrapper_in_the_place_of_runc_gets_the_whole_profile_and_every_call() {
+    if cannot_compare() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let wrapper = dir.path().join("runc");
+    let script = format!(
+        "#!/bin/sh\necho \"$*\" $(grep ^Seccomp: /proc/$$/status) >>{}.log\nexec runc \"$@\"\n",
+        wrapper.display()
+    );
+    std::fs::write(&wrapper, script).unwrap();
+    std::fs::set_permissions(&wrapper, Permissions::from_mode(0o755)).unwrap();
+    let lab = TestLab::with_flags(
+        &[1],
+        &[&format!("--add-runtime=runc={}", wrapper.display())],
+    );
+    let [host] = lab.hosts();
+    run(&host, "wrapped", "--runtime runc");
+    for process in [pid(&host, "wrapped"), exec(&host, "wrapped", "", 701)] {
+        assert_eq!(installed(&process).len(), 1);
+    }
+    let calls = std::fs::read_to_string(wrapper.with_extension("log")).unwrap();
+    for verb in [" create ", " start ", " exec "] {
+        assert!(calls.contains(verb), "{calls}");
+    }
+    assert!(
+        calls.lines().all(|call| call.ends_with("Seccomp: 0")),
+        "{calls}"
     );
     lab.assert_clean();
 }

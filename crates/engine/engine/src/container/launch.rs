@@ -61,7 +61,9 @@ async fn split(
     runtime: &str,
     spec: &Value,
 ) -> Option<(Value, Vec<sock_filter>)> {
-    if !split_filter::suits(&runtimes.runc_version(runtime).await?) {
+    if !runtimes.is_plain_runc(runtime).await
+        || !split_filter::suits(&runtimes.runc_version(runtime).await?)
+    {
         return None;
     }
     let inner = split_filter::inner(spec)?;

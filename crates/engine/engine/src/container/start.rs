@@ -228,7 +228,7 @@ impl Engine {
         let started_at = Time::now();
         inner
             .runtimes
-            .run(&host.runtime, &["start", &container.id])
+            .start(&host.runtime, &container.id, &config, &process.handle)
             .await
             .map_err(Failure::start)?;
         Ok((process, started_at))

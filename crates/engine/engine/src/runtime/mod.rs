@@ -12,6 +12,7 @@ pub(crate) mod exit_codes;
 pub(crate) mod failure;
 pub(crate) mod oci;
 pub(crate) mod outer_filter;
+mod plain_runc;
 pub(crate) mod process;
 pub(crate) mod programs;
 pub(crate) mod runc_escapes;

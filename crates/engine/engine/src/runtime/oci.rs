@@ -1,6 +1,7 @@
 //! Calls OCI runtimes (`runc` and the like) through their command line.
 
 use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -12,10 +13,10 @@ use serde_json::Value;
 use subprocess::Call;
 use tokio::process::Command;
 
-use super::cgroup;
 use super::programs::find_program;
+use super::{cgroup, plain_runc};
 use crate::config::Config;
-use crate::error::{Doing, lock};
+use crate::error::{Doing, blocking, lock};
 use crate::files::directory::remove_dir;
 use crate::user_namespace::in_user_namespace;
 
@@ -32,6 +33,8 @@ pub(crate) struct Runtimes {
     pub(crate) cgroups: tokio::sync::RwLock<()>,
     /// Cached output, by program and argument.
     answers: Mutex<BTreeMap<(Program, &'static str), String>>,
+    /// Whether a program is built from runc's source.
+    plain: Mutex<BTreeMap<Program, bool>>,
 }
 
 /// One version of a runtime's program. A package may replace it while the daemon runs.
@@ -60,6 +63,7 @@ impl Runtimes {
             config: ArcSwap::from_pointee(config.clone()),
             cgroups: tokio::sync::RwLock::default(),
             answers: Mutex::default(),
+            plain: Mutex::default(),
         }
     }
 
@@ -134,6 +138,45 @@ impl Runtimes {
         }
         let version = self.ask(name, "--version").await;
         version.starts_with("runc version").then_some(version)
+    }
+
+    /// Whether the runtime is runc itself, and no wrapper that is installed in its place.
+    pub async fn is_plain_runc(&self, name: &str) -> bool {
+        if name != "runc" {
+            return false;
+        }
+        let Some(program) = self.binary(name).ok().and_then(Program::at) else {
+            return false;
+        };
+        if let Some(known) = lock(&self.plain).get(&program) {
+            return *known;
+        }
+        let path = program.path.clone();
+        let read = blocking(move || plain_runc::is_built_from_runc(&path).doing("read runc"));
+        let Ok(is_plain) = read.await else {
+            return false;
+        };
+        lock(&self.plain).insert(program, is_plain);
+        is_plain
+    }
+
+    /// Lets the process of a created container run its command.
+    pub async fn start(
+        &self,
+        runtime: &str,
+        id: &str,
+        spec: &Value,
+        process: &OwnedFd,
+    ) -> Result<()> {
+        if spec.get("hooks").is_none() && self.is_plain_runc(runtime).await {
+            let state_dir = self.state_dir(id);
+            let started = tokio::time::timeout(LIMIT, plain_runc::start(&state_dir, process)).await;
+            let is_late = |_| Error::system("the container's process does not start");
+            if started.map_err(is_late)?? {
+                return Ok(());
+            }
+        }
+        self.run(runtime, &["start", id]).await.map(drop)
     }
 
     /// Whether crun has created a container, under whatever name or wrapper. Only crun writes this file.
