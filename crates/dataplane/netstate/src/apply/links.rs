@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, RawFd};
+use std::thread;
+use std::time::Duration;
 
 use rustix::io::Errno;
 
@@ -9,6 +11,8 @@ use super::batch::Batch;
 use crate::desired::Change;
 use crate::error::Error;
 use crate::kernel::Kernel;
+use crate::namespaces::Namespace;
+use crate::netlink::Protocol;
 use crate::netlink::wire::Msg;
 use crate::row::key::{Item, Key};
 use crate::row::{BridgePort, Link, LinkKind, MacvlanMode, Ns, Row};
@@ -47,6 +51,29 @@ fn rank(link: &Link) -> usize {
         LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. } => 3,
         LinkKind::MovedFromHost { .. } => 4,
     }
+}
+
+/// Sends deletions from another thread, and returns as soon as the links are gone. The kernel answers only about 20 ms later,
+/// when it has also freed their memory. Returns false if the links may still be there.
+fn delete_early(namespace: &mut Namespace, messages: &[Msg], indices: &[u32]) -> bool {
+    let Ok(mut socket) = namespace.socket(Protocol::Route) else {
+        return false;
+    };
+    let messages = messages.to_vec();
+    let Ok(sender) = thread::Builder::new().spawn(move || socket.batch(messages)) else {
+        return false;
+    };
+    let mut is_gone = |index: &u32| {
+        let answer = namespace.rtnetlink.request(link::get_by_index(*index));
+        answer.is_err_and(|nack| nack.errno == Errno::NODEV)
+    };
+    while !sender.is_finished() {
+        if indices.iter().all(&mut is_gone) {
+            return true;
+        }
+        thread::sleep(Duration::from_micros(200));
+    }
+    indices.iter().all(is_gone)
 }
 
 impl Batch<'_> {
@@ -116,7 +143,13 @@ impl Batch<'_> {
                 messages.push(link::delete_group());
             }
         }
-        for answer in self.kernel.namespaces.get(ns)?.rtnetlink.batch(messages) {
+        let namespace = self.kernel.namespaces.get(ns)?;
+        // Other kinds hold sockets or addresses of a card, which their successors need.
+        let is_veth = |link: &&Link| matches!(link.kind, LinkKind::Veth { .. });
+        if links.iter().all(is_veth) && delete_early(namespace, &messages, &indices) {
+            return Ok(());
+        }
+        for answer in namespace.rtnetlink.batch(messages) {
             match answer {
                 Err(nack) if nack.errno != Errno::NODEV => {
                     let row = links.first().map(|link| Row::Link((*link).clone()));

@@ -5,18 +5,33 @@ use std::io;
 use super::messages;
 use crate::netlink::{Protocol, Socket};
 use crate::row::Row;
+use crate::row::nft::Table;
 
 const TABLE_FLAGS: u16 = 2;
 const OWNER: u32 = 2;
 
-/// The kernel deletes the table when this is dropped.
-pub struct OwnedTable {
-    _socket: Socket,
+/// The table is deleted when this is dropped.
+pub struct OwnedTable(Option<(Table, Socket)>);
+
+impl Drop for OwnedTable {
+    fn drop(&mut self) {
+        // Closing the socket deletes the table too, but waits about 15 ms until the kernel has freed it.
+        if let Some((table, mut socket)) = self.0.take()
+            && socket
+                .transact(&messages::transaction([messages::delete_table(&table)]))
+                .is_ok()
+        {
+            let _ = std::thread::Builder::new().spawn(move || drop(socket));
+        }
+    }
 }
 
 impl OwnedTable {
     /// Adds a table with its chains and rules, in this order, to the calling thread's namespace.
     pub fn add(rows: &[Row]) -> io::Result<Self> {
+        let Some(Row::NftTable(table)) = rows.first() else {
+            return Err(io::Error::other("the rows must begin with their table"));
+        };
         let message = |row: &Row| match row {
             Row::NftTable(table) => {
                 let mut message = messages::add_table(table);
@@ -33,6 +48,6 @@ impl OwnedTable {
         socket
             .transact(&transaction)
             .map_err(|(_, nack)| nack.errno)?;
-        Ok(Self { _socket: socket })
+        Ok(Self(Some((table.clone(), socket))))
     }
 }
