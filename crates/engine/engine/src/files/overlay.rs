@@ -85,6 +85,15 @@ fn mount_layers(
     Ok(())
 }
 
+fn open(folder: &Path) -> rustix::io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    rustix::fs::open(folder, flags, Mode::empty())
+}
+
+fn short_path(folder: &OwnedFd) -> String {
+    format!("/proc/self/fd/{}", folder.as_raw_fd())
+}
+
 /// Uses the new mount interface, which has no limit on the length of options.
 fn mount_by_handle(
     lower: &[PathBuf],
@@ -93,11 +102,17 @@ fn mount_by_handle(
     target: &Path,
 ) -> rustix::io::Result<()> {
     let context = rustix::mount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    // runc and systemd read the options of all mounts at each start, so their length counts. Only `upperdir` keeps its
+    // path, by which monitoring tools find a container's files.
     for layer in lower {
-        rustix::mount::fsconfig_set_string(&context, "lowerdir+", layer)?;
+        rustix::mount::fsconfig_set_string(&context, "lowerdir+", short_path(&open(layer)?))?;
     }
     for (option, path) in writable {
-        rustix::mount::fsconfig_set_string(&context, *option, *path)?;
+        if *option == "upperdir" {
+            rustix::mount::fsconfig_set_string(&context, *option, *path)?;
+        } else {
+            rustix::mount::fsconfig_set_string(&context, *option, short_path(&open(path)?))?;
+        }
     }
     if in_user_namespace() {
         rustix::mount::fsconfig_set_flag(&context, "userxattr")?;
@@ -131,24 +146,16 @@ fn mount_by_options(
     volatile: bool,
     target: &Path,
 ) -> rustix::io::Result<()> {
-    let open = |path: &Path| {
-        rustix::fs::open(
-            path,
-            OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
-            Mode::empty(),
-        )
-    };
     let layers: Vec<OwnedFd> = lower
         .iter()
         .map(|path| open(path))
         .collect::<rustix::io::Result<_>>()?;
-    let name = |fd: &OwnedFd| format!("/proc/self/fd/{}", fd.as_raw_fd());
-    let names: Vec<String> = layers.iter().map(name).collect();
+    let names: Vec<String> = layers.iter().map(short_path).collect();
     let mut options = format!("lowerdir={}", names.join(":"));
     let mut folders = Vec::new();
     for (option, path) in writable {
         let folder = open(path)?;
-        options += &format!(",{option}={}", name(&folder));
+        options += &format!(",{option}={}", short_path(&folder));
         folders.push(folder);
     }
     if in_user_namespace() {
