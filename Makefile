@@ -212,7 +212,7 @@ vm-bench:
 	@scripts/setup bench
 	cargo build --locked --release -p pontoon -p bench
 	# Those among a hundred services are left out: a task of Docker's takes many seconds to start there.
-	PATH="$(CURDIR)/target/clients/peers:$$PATH" CPU=max MEMORY=6G SECONDS_MAX=3600 scripts/vm target/release/bench target/release/pontoon \
+	PATH="$(CURDIR)/target/clients/peers:$$PATH" COUNT_INSTRUCTIONS=1 CPU=max MEMORY=6G SECONDS_MAX=3600 scripts/vm target/release/bench target/release/pontoon \
 		--kernel-peers --only 'address, against IPVS' --only 'mesh, against IPVS' --only "the kernel's"
 
 bench:

@@ -100,7 +100,7 @@ fn measure(binary: &Path, rounds: u8) -> Result<Vec<Row>> {
         Row::new(
             "docker run --rm",
             "ms",
-            Aim::AtMost(1.2),
+            Aim::AtMost(1.15),
             "bridge",
             &on_mesh,
             &on_bridge,
