@@ -23,7 +23,11 @@ pub fn docker(host: &Host) -> Result<()> {
             host.system_root().display()
         ),
     )?;
-    inside(host, "systemctl start docker")
+    // Docker 29 asks for a time namespace, which Debian 12's runc does not know.
+    inside(
+        host,
+        r#"mkdir -p /etc/docker && echo '{"features": {"time-namespaces": false}}' >/etc/docker/daemon.json && systemctl start docker"#,
+    )
 }
 
 pub fn pontoon(host: &Host, binary: &Path) -> Result<()> {
