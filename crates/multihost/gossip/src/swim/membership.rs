@@ -194,6 +194,7 @@ impl Swim {
         member.state = State::Suspect;
         member.since = now;
         member.suspicion = Some(Suspicion::new(now, nodes, accusation.from));
+        self.check_for_frozen_agent(&accusation.node);
     }
 
     pub(super) fn handle_dead(
@@ -348,7 +349,7 @@ impl Swim {
                 .members
                 .get_mut(&accusation.node)
                 .and_then(|m| m.suspicion.as_mut());
-            if suspicion.is_some_and(Suspicion::make_last_call) {
+            if suspicion.is_some_and(|suspicion| suspicion.make_last_call(now)) {
                 self.challenge(&accusation.node);
                 self.check_for_frozen_agent(&accusation.node);
                 continue;

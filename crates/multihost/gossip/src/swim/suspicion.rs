@@ -22,7 +22,7 @@ pub struct Suspicion {
     needed: usize,
     /// Names of the nodes that suspect the member, including the first one.
     accusers: BTreeSet<String>,
-    has_had_last_call: bool,
+    last_call: Option<Instant>,
     /// The time that was added for an agent that seems to be frozen.
     respite: Duration,
 }
@@ -38,7 +38,7 @@ impl Suspicion {
             // A small cluster cannot provide the confirmations: use the short timeout from the start.
             needed: if nodes < needed + 2 { 0 } else { needed },
             accusers: BTreeSet::from([accuser]),
-            has_had_last_call: false,
+            last_call: None,
             respite: Duration::ZERO,
         }
     }
@@ -50,22 +50,25 @@ impl Suspicion {
 
     /// When the last call is due, and after it the verdict.
     pub fn next_step(&self) -> Instant {
-        match self.has_had_last_call {
-            true => self.deadline(),
-            false => self.deadline() - LAST_CALL,
+        match self.last_call {
+            // A late confirmation can move the deadline into the past.
+            Some(call) => self.deadline().max(call + LAST_CALL),
+            None => self.deadline() - LAST_CALL,
         }
     }
 
     /// Returns whether the last call had not been made yet.
-    pub fn make_last_call(&mut self) -> bool {
-        !std::mem::replace(&mut self.has_had_last_call, true)
+    pub fn make_last_call(&mut self, now: Instant) -> bool {
+        let is_first = self.last_call.is_none();
+        self.last_call.get_or_insert(now);
+        is_first
     }
 
     /// Postpones the verdict once, and with it the last call.
     pub fn grant_respite(&mut self, respite: Duration) {
         if self.respite < respite {
             self.respite = respite;
-            self.has_had_last_call = false;
+            self.last_call = None;
         }
     }
 

@@ -304,6 +304,28 @@ fn a_host_that_was_down_for_minutes_replaces_its_failed_node() {
     assert_eq!(failed(&mut sim), [0, 0]);
 }
 
+#[test]
+fn a_frozen_agent_gets_one_respite_and_an_ended_one_gets_none() {
+    for seed in seed(0)..seed(0) + 20 * seeds() {
+        let count_failed = |is_frozen: bool, times: &[u64]| {
+            let mut sim = cluster(seed, 10, Vec::new());
+            for host in 0..10 {
+                sim.with(host, |agent, _| agent.set_respite(secs(60)));
+            }
+            sim.oracle.stale_allowed_until = Some(sim.now + secs(200));
+            sim.crash(9);
+            sim.frozen.extend(is_frozen.then_some(9));
+            Vec::from_iter(times.iter().map(|time| {
+                sim.run(secs(*time));
+                let failed = |host: &usize| sim.with(*host, |agent, _| agent.stats().failed) > 0;
+                (0..9).filter(failed).count()
+            }))
+        };
+        assert_eq!(count_failed(true, &[60, 40]), [0, 9], "seed {seed}");
+        assert_eq!(count_failed(false, &[40]), [9], "seed {seed}");
+    }
+}
+
 /// Until then, the host keeps the endpoints that were removed while its daemon was away.
 #[test]
 fn a_restarted_host_learns_that_it_is_in_sync() {

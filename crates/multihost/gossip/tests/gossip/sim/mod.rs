@@ -95,6 +95,8 @@ pub struct Simulation {
     pub oracle: Oracle,
     /// The side of the partition on which each host is. Hosts on different sides cannot reach each other.
     pub side: Vec<u8>,
+    /// Hosts whose agent does nothing, while their kernel accepts connections.
+    pub frozen: BTreeSet<usize>,
     pub loss: f64,
     /// Which hosts speak only Docker's protocol.
     pub classic: fn(usize) -> bool,
@@ -139,6 +141,7 @@ impl Simulation {
             hosts: (0..hosts).map(|_| None).collect(),
             oracle: Oracle::default(),
             side: vec![0; hosts],
+            frozen: BTreeSet::new(),
             loss: 0.0,
             classic: |_| false,
             sent: 0,
@@ -450,7 +453,7 @@ impl Simulation {
                 let reachable = self.side[from] == self.side[to];
                 let (wait, event) = if !reachable {
                     (timeout, SimEvent::Failed { stream })
-                } else if self.hosts[to].is_some() {
+                } else if self.hosts[to].is_some() || self.frozen.contains(&to) {
                     (
                         self.delay() + self.delay(),
                         SimEvent::Connected { stream, to },
