@@ -229,7 +229,7 @@ impl Engine {
         if let Some(pid) = pid
             && !bundle.join("exit").exists()
             && let Ok(handle) = pidfd(pid)
-            && (was_running || self.is_started(container).await)
+            && (was_running || self.is_started(container, pid).await)
         {
             return Some(Process {
                 pid,
@@ -249,13 +249,11 @@ impl Engine {
     }
 
     /// Asks the runtime whether the container was started, in case the daemon died before it recorded that.
-    async fn is_started(&self, container: &Container) -> bool {
+    async fn is_started(&self, container: &Container, pid: i32) -> bool {
         let runtime = container.with(|record| record.host_config.runtime.clone());
-        let state = self
-            .inner
-            .runtimes
-            .run(&runtime, &["state", &container.id])
-            .await;
+        let runtimes = &self.inner.runtimes;
+        runtimes.finish_start(&runtime, &container.id, pid).await;
+        let state = runtimes.run(&runtime, &["state", &container.id]).await;
         state
             .ok()
             .and_then(|text| serde_json::from_str::<serde_json::Value>(&text).ok())

@@ -102,8 +102,8 @@ fn mount_by_handle(
     target: &Path,
 ) -> rustix::io::Result<()> {
     let context = rustix::mount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
-    // runc and systemd read the options of all mounts at each start, so their length counts. Only `upperdir` keeps its
-    // path, by which monitoring tools find a container's files.
+    // runc and systemd read the options of all mounts at each start, so their length counts. Here `upperdir` keeps its
+    // path, by which monitoring tools find a container's files. The kernel resolves each path at once, so its descriptor may close.
     for layer in lower {
         rustix::mount::fsconfig_set_string(&context, "lowerdir+", short_path(&open(layer)?))?;
     }

@@ -179,6 +179,15 @@ impl Runtimes {
         self.run(runtime, &["start", id]).await.map(drop)
     }
 
+    /// Completes a [`Self::start`] during which the former daemon has died.
+    pub async fn finish_start(&self, runtime: &str, id: &str, pid: i32) {
+        if self.is_plain_runc(runtime).await
+            && let Err(error) = plain_runc::finish_start(&self.state_dir(id), pid)
+        {
+            tracing::debug!(id, %error, "cannot tell whether a container has started");
+        }
+    }
+
     /// Whether crun has created a container, under whatever name or wrapper. Only crun writes this file.
     pub fn was_created_by_crun(&self, id: &str) -> bool {
         self.state_dir(id).join("status").exists()
