@@ -145,7 +145,7 @@ impl Batch<'_> {
         }
         let namespace = self.kernel.namespaces.get(ns)?;
         // Other kinds hold sockets or addresses of a card, which their successors need.
-        let is_veth = |link: &&Link| matches!(link.kind, LinkKind::Veth { .. });
+        let is_veth = |link: &&Link| link.kind.name() == "veth";
         if links.iter().all(is_veth) && delete_early(namespace, &messages, &indices) {
             return Ok(());
         }
