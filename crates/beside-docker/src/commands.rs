@@ -37,7 +37,7 @@ pub struct Findings {
 impl Containers for Driver {
     async fn explain(&self, from: &str, to: &str, port: Option<&str>) -> Result<Explanation> {
         let port = port.map(str::parse).transpose()?;
-        self.check_docker()?;
+        self.check_docker().await?;
         let container = self.jobs.inspect(from).await?.ok_or_else(|| {
             Error::not_found(format!(
                 "this host has no container {from}: name its host with --node"
@@ -102,7 +102,7 @@ impl Containers for Driver {
     }
 
     async fn settle(&self) -> Result<()> {
-        self.check_docker()?;
+        self.check_docker().await?;
         let refused = self.ask(Call::Settle).await?;
         let mut problems: Vec<String> = serde_json::from_value(refused).map_err(Error::system)?;
         let networks = &self.jobs.networks;
@@ -119,9 +119,13 @@ impl Containers for Driver {
 }
 
 impl Driver {
-    fn check_docker(&self) -> Result<()> {
-        if self.read(Machine::is_docker_answering) {
-            return Ok(());
+    /// A service that has just started may have yet to connect to Docker.
+    async fn check_docker(&self) -> Result<()> {
+        for _ in 0..20 {
+            if self.read(Machine::is_docker_answering) {
+                return Ok(());
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Err(Error::unavailable(format!(
             "Docker does not answer at {}. Start it",
@@ -157,7 +161,7 @@ impl Driver {
     }
 
     async fn find_problems(&self) -> Result<Vec<String>> {
-        self.check_docker()?;
+        self.check_docker().await?;
         let docker = &self.jobs.docker;
         let networks = &self.jobs.networks;
         let mut problems = self.read(|machine| machine.problems().to_vec());
@@ -214,7 +218,7 @@ impl Driver {
 
     /// Takes all networks away from Docker, and this host out of the mesh. Returns warnings about what is left to do.
     pub async fn leave(&self, force: bool, is_dry_run: bool) -> Result<Option<String>> {
-        self.check_docker()?;
+        self.check_docker().await?;
         Departure::check(&self.config.docker_socket, force).await?;
         if is_dry_run {
             return Ok(None);
