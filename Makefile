@@ -58,7 +58,7 @@ help:
 	@echo "make upgrade-test  upgrades running swarms, a mesh and a store cluster from the last release, or FROM=<commit>, host by host"
 	@echo "make fixtures FROM=<commit>      has a new release write the data roots that make test opens"
 	@echo "make bench     Pontoon, Docker and podman side by side in one lab, as ratios; services by the thousand; make scale (over two hours)"
-	@echo "make vm-bench  services and encrypted networks against the kernel's IPVS, ESP and WireGuard, as ratios (15 minutes)"
+	@echo "make vm-bench  services and encrypted networks against the kernel's IPVS, ESP and WireGuard, as ratios (20 minutes)"
 	@echo "make scale     a host with 1,000 containers, a swarm with 100,000 endpoints, simulations of 10,000 nodes (three quarters of an hour)"
 
 build:
@@ -213,7 +213,10 @@ vm-bench:
 	cargo build --locked --release -p pontoon -p bench
 	# Those among a hundred services are left out: a task of Docker's takes many seconds to start there.
 	PATH="$(CURDIR)/target/clients/peers:$$PATH" COUNT_INSTRUCTIONS=1 CPU=max MEMORY=6G SECONDS_MAX=3600 scripts/vm target/release/bench target/release/pontoon \
-		--kernel-peers --only 'address, against IPVS' --only 'mesh, against IPVS' --only "the kernel's"
+		--kernel-peers --only 'address, against IPVS' --only 'mesh, against IPVS'
+	# A count of instructions would leave out what a wake-up of the encrypting process costs.
+	PATH="$(CURDIR)/target/clients/peers:$$PATH" CPU=max MEMORY=6G SECONDS_MAX=3600 scripts/vm target/release/bench target/release/pontoon \
+		--kernel-peers --only "the kernel's"
 
 bench:
 	@scripts/setup bench
