@@ -209,7 +209,10 @@ pub(crate) fn record_exit(record: &mut Record, end: &End, restart: bool) {
     state.exit_code = end.code;
     state.oom_killed = end.oom_killed;
     // File times are as coarse as the kernel's clock tick: that of a short run may lie before its start.
-    state.finished_at = end.finished.clone().max(state.started_at.clone());
+    let started = state.started_at.0.parse::<jiff::Timestamp>();
+    let earliest = started.and_then(|time| time.checked_add(jiff::SignedDuration::from_micros(1)));
+    let earliest = earliest.map(|time| Time(time.to_string()));
+    state.finished_at = end.finished.clone().max(earliest.unwrap_or_default());
     if let Some(health) = &mut state.health {
         health.status = "unhealthy".to_owned();
     }
