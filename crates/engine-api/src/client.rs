@@ -3,16 +3,14 @@
 use admission::Source;
 use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
-use axum::http::{Extensions, HeaderName, HeaderValue};
+use axum::http::{Extensions, HeaderValue};
 use engine_types::Error;
 use rustls::pki_types::CertificateDer;
 use swarm_node::Asker;
+use swarm_node::remote::CLIENT;
 
 use crate::connection::ClientCertificates;
 use crate::reply::Failure;
-
-/// The header in which a manager names its client.
-pub const CLIENT: HeaderName = HeaderName::from_static("pontoon-client");
 
 /// Refuses a request that no manager has sent. Other clients could use these routes to bypass
 /// authorization plugins.

@@ -38,36 +38,7 @@ struct Message {
 }
 
 fn status(kind: ErrorKind) -> StatusCode {
-    match kind {
-        ErrorKind::NotModified => StatusCode::NOT_MODIFIED,
-        ErrorKind::InvalidParameter => StatusCode::BAD_REQUEST,
-        ErrorKind::Unauthorized => StatusCode::UNAUTHORIZED,
-        ErrorKind::Forbidden => StatusCode::FORBIDDEN,
-        ErrorKind::NotFound => StatusCode::NOT_FOUND,
-        ErrorKind::Conflict => StatusCode::CONFLICT,
-        ErrorKind::System => StatusCode::INTERNAL_SERVER_ERROR,
-        ErrorKind::NotImplemented => StatusCode::NOT_IMPLEMENTED,
-        ErrorKind::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-    }
-}
-
-/// Returns the kind of error that another node's status stands for.
-pub fn kind(code: StatusCode) -> ErrorKind {
-    use ErrorKind::*;
-    let kinds = [
-        NotModified,
-        InvalidParameter,
-        Unauthorized,
-        Forbidden,
-        NotFound,
-        Conflict,
-        NotImplemented,
-        Unavailable,
-    ];
-    kinds
-        .into_iter()
-        .find(|kind| status(*kind) == code)
-        .unwrap_or(System)
+    StatusCode::from_u16(kind as u16).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 /// Sends JSON and a line feed, like Go's encoder.

@@ -150,6 +150,11 @@ impl Agent {
             Request::Undo => self.undo().await?,
             Request::Inspect => return Ok(json!(self.inspect().await?)),
             Request::Upgrade => self.upgrade().await?,
+            Request::CheckRemoval => {
+                self.lock()?;
+                self.plan_removal()?;
+            }
+            Request::Remove => Journal::new(progress).apply(&self.plan_removal()?)?,
             Request::UpgradePackage { format, length } => {
                 // All of it is read first: what stayed in the pipe would be taken for requests.
                 let mut bytes = Vec::new();
@@ -208,9 +213,20 @@ impl Agent {
         check(|name| name == "programs").await
     }
 
+    fn plan_removal(&self) -> Result<Vec<Step>> {
+        if packages::own_format().is_some() {
+            return Ok(vec![Step::RemoveOwnPackage]);
+        }
+        host::plan_removal(&self.manual)
+    }
+
     /// Puts the former program back if the new one does not start. A release refuses newer formats without changing anything, so
     /// trying it shows whether it can still open the data.
     async fn upgrade(&self) -> Result<()> {
+        if beside_docker::is_installed() {
+            let membership = beside_docker::check().await?;
+            return beside_docker::install(&membership.context("it has left its mesh")?, progress);
+        }
         let mut steps = host::plan(&self.manual)?;
         // It could not be taken back.
         steps.retain(|step| !matches!(step, Step::CorrectRunc));
@@ -235,6 +251,13 @@ impl Agent {
 
     async fn inspect(&mut self) -> Result<Installed> {
         self.lock()?;
+        if beside_docker::is_installed() {
+            beside_docker::check().await?;
+            if host::runs_this_program(beside_docker::SERVICE) {
+                return Ok(Installed::Current);
+            }
+            return Ok(Installed::Program);
+        }
         let info = info().await?;
         host::refuse_downgrade(
             release(&info.server_version).context("this node runs Docker: see pontoon migrate")?,

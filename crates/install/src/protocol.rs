@@ -50,6 +50,10 @@ pub enum Request {
     Inspect,
     /// Replaces the installed program.
     Upgrade,
+    /// Fails if Pontoon could not be removed.
+    CheckRemoval,
+    /// Removes Pontoon, or its package. The data root stays.
+    Remove,
     /// Installs a package. Its bytes follow the line.
     UpgradePackage {
         format: String,

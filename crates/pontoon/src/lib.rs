@@ -3,7 +3,7 @@
 //! ```text
 //!   pontoon daemon            the engine: serves Docker's API, runs containers and their networks     daemon
 //!   pontoon install           put this program, its units and its manual on the host                  commands::install
-//!   pontoon node              add and upgrade a swarm's nodes over ssh, list their paths              commands::node
+//!   pontoon node              add, upgrade, list and remove a swarm's nodes                           commands::node
 //!   pontoon ps                list the containers of all nodes                                        commands::ps
 //!   pontoon forward           lead a port on loopback to a task                                       commands::forward
 //!   pontoon doctor            check the host, and the paths to the other nodes                        commands::doctor
@@ -16,7 +16,7 @@
 //!   pontoon policy ls         list the rules of each service                                          commands::policy_ls
 //!   pontoon ui                show it as a map in a browser                                           commands::ui
 //!   pontoon attach, detach    connect a container to a bridge or interface of the host                commands::attach
-//!   pontoon mesh              make a mesh of Docker hosts, list and remove its hosts                  commands::mesh
+//!   pontoon mesh              the same for the hosts of a mesh                                        commands::mesh
 //!   pontoon migrate           move the host from Docker to Pontoon, or back                           commands::migrate
 //!   pontoon swarm             expiring join tokens, key rotation, approval of expired nodes           commands::swarm
 //!   pontoon swarm anywhere    move all traffic between nodes into a tunnel that passes NAT            commands::anywhere
@@ -57,6 +57,12 @@ mod ulimits;
 use std::process::ExitCode;
 
 use clap::Command;
+
+const EXAMPLE: &str = "Example: make a swarm of three servers, and deploy to it
+  pontoon node add --init admin@h1 admin@h2 admin@h3
+  docker context use pontoon-h1
+  docker stack deploy -c compose.yml app
+  pontoon ps";
 
 /// Runs the command that the process was started with.
 pub fn run() -> ExitCode {
@@ -122,31 +128,66 @@ pub fn run() -> ExitCode {
 /// The table of all commands and flags, from which the manual pages and `docs/reference.md` are
 /// made, too.
 pub fn command_line() -> Command {
+    let groups = [
+        (
+            "Set up hosts",
+            vec![
+                commands::node::command(),
+                commands::mesh::command(),
+                commands::install::command(),
+                commands::migrate::command(),
+                commands::lab::command(),
+            ],
+        ),
+        (
+            "Run a swarm and its networks",
+            vec![
+                commands::ps::command(),
+                commands::forward::command(),
+                commands::swarm::command(),
+                commands::network::command(),
+                commands::attach::attach(),
+                commands::attach::detach(),
+            ],
+        ),
+        (
+            "See and limit who talks to whom",
+            vec![
+                commands::flows::command(),
+                commands::ui::command(),
+                commands::policy::command(),
+            ],
+        ),
+        (
+            "Find faults",
+            vec![commands::doctor::command(), commands::drift::command()],
+        ),
+        (
+            "Services, which an init system starts",
+            vec![
+                settings::flags::command(),
+                commands::subnet::command(),
+                commands::plugin::command(),
+            ],
+        ),
+    ];
+    let mut help = format!("{{about}}\n\n{EXAMPLE}\n\n{{usage-heading}} {{usage}}\n");
+    for (title, commands) in &groups {
+        help += &format!("\n{title}:\n");
+        for command in commands {
+            let about = command.get_about().map(ToString::to_string);
+            help += &format!("  {:<9}{}\n", command.get_name(), about.unwrap_or_default());
+        }
+    }
+    help += "\nOptions:\n{options}\n\nTo read about a command, run: pontoon COMMAND --help\n";
     Command::new("pontoon")
         .version(identity::VERSION)
         .about("Docker-compatible container engine with multi-host networking")
+        .help_template(help)
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .subcommand(settings::flags::command())
-        .subcommand(commands::install::command())
-        .subcommand(commands::node::command())
-        .subcommand(commands::ps::command())
-        .subcommand(commands::forward::command())
+        .subcommands(groups.into_iter().flat_map(|(_, commands)| commands))
         .subcommand(commands::dial_stdio::command())
-        .subcommand(commands::doctor::command())
-        .subcommand(commands::drift::command())
-        .subcommand(commands::network::command())
-        .subcommand(commands::flows::command())
-        .subcommand(commands::policy::command())
-        .subcommand(commands::ui::command())
-        .subcommand(commands::attach::attach())
-        .subcommand(commands::attach::detach())
-        .subcommand(commands::mesh::command())
-        .subcommand(commands::migrate::command())
-        .subcommand(commands::swarm::command())
-        .subcommand(commands::plugin::command())
-        .subcommand(commands::subnet::command())
-        .subcommand(commands::lab::command())
         .subcommand(commands::relay::command())
         .subcommand(commands::resolver::command())
         .subcommand(commands::stand_in::command())

@@ -107,6 +107,7 @@ mod wireguard;
 mod xfrm;
 
 pub use announcement::announce_for;
+pub use bpf::device_filter::{Instruction, attach_device_filter};
 pub use bpf::{
     NOTE_LINK_MARK, NameGrant, RECEIVE_AGAIN_MARK, ResolvedAddresses, SPOOFED_MAC_MARK,
     TUN_OFFLOAD_MARK, attach_tun_offload,
@@ -144,6 +145,7 @@ pub use row::{
     Ports, Proof, Route, Row, SecretKey, VethPeer, VxlanMode, WireGuard, WireGuardPeer, nft,
 };
 pub use service_flows::{GoneAddresses, TASK_TABLE, docker_macs, routed_flows};
+pub use sock_diag::{Clients, tcp_clients};
 pub use sysctl::{read as read_sysctl, write as write_sysctl};
 pub use unmanaged_route::add_unmanaged_route;
 pub use xfrm::{EspCounters, esp_counters, has_esp};

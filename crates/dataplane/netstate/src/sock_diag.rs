@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use rustix::io::Errno;
 
 use crate::netlink::wire::{self, Msg, attr};
-use crate::netlink::{Nack, Socket};
+use crate::netlink::{Nack, Protocol, Socket};
 
 pub const TCP: u8 = 6;
 pub const UDP: u8 = 17;
@@ -38,6 +38,7 @@ const FIN_WAIT2: u8 = 5;
 const TIME_WAIT: u8 = 6;
 const CLOSE: u8 = 7;
 const CLOSE_WAIT: u8 = 8;
+const LAST_ACK: u8 = 9;
 const LISTEN: u8 = 10;
 const CLOSING: u8 = 11;
 
@@ -64,6 +65,8 @@ struct Entry {
     ends: Ends,
     state: u8,
     is_marked: bool,
+    /// The bytes that the peer has not acknowledged.
+    queued: u32,
     /// Whether it was accepted, if its counters show that.
     is_accepted: Option<bool>,
 }
@@ -108,6 +111,49 @@ pub fn connections(socket: &mut Socket) -> Result<OpenConnections, Nack> {
         .iter()
         .map(|entry| (entry.ends, role(entry)))
         .collect())
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Clients {
+    None,
+    Connected,
+    /// A client has not acknowledged all that the server has sent. If that was lost, only the server can repeat it.
+    InFlight,
+}
+
+/// Looks at the TCP connections to listening ports in the calling thread's namespace.
+pub fn tcp_clients() -> io::Result<Clients> {
+    // In these states, a request or its answer may still be on the way.
+    let open = [
+        SYN_RECV,
+        ESTABLISHED,
+        FIN_WAIT1,
+        CLOSE_WAIT,
+        LAST_ACK,
+        CLOSING,
+    ];
+    let states = open.iter().fold(1 << LISTEN, |all, state| all | 1 << state);
+    let mut socket = Socket::open(Protocol::SockDiag)?;
+    let mut entries = Vec::new();
+    for family in [libc::AF_INET, libc::AF_INET6] {
+        let replies = socket.dump(request(SOCK_DIAG_BY_FAMILY, family, TCP, states, &ANY));
+        let replies = replies.map_err(|nack| nack.errno)?;
+        entries.extend(replies.iter().filter_map(|(_, body)| parse(TCP, body)));
+    }
+    let listeners = entries.extract_if(.., |entry| entry.state == LISTEN);
+    let ports = BTreeSet::from_iter(listeners.map(|entry| entry.ends.own.port()));
+    entries.retain(|entry| ports.contains(&entry.ends.own.port()));
+    if entries
+        .iter()
+        .any(|entry| entry.state == SYN_RECV || entry.queued > 0)
+    {
+        return Ok(Clients::InFlight);
+    }
+    Ok(if entries.is_empty() {
+        Clients::None
+    } else {
+        Clients::Connected
+    })
 }
 
 /// Aborts the TCP connections that still expect data from these peers. Their owners get `ECONNABORTED`.
@@ -175,6 +221,7 @@ fn parse(protocol: u8, body: &[u8]) -> Option<Entry> {
     Some(Entry {
         ends,
         state,
+        queued,
         is_marked: attr(attributes, MARK).is_some_and(|mark| mark != [0; 4]),
         is_accepted,
     })
@@ -207,7 +254,28 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::netlink::Protocol;
+
+    #[test]
+    fn clients_are_connections_to_a_listening_port() {
+        let test = || {
+            let up = std::process::Command::new("ip")
+                .args(["link", "set", "lo", "up"])
+                .status()?;
+            assert!(up.success());
+            let listener = TcpListener::bind("127.0.0.1:0")?;
+            assert_eq!(tcp_clients()?, Clients::None);
+            let _client = TcpStream::connect(listener.local_addr()?)?;
+            let (mut server, _) = listener.accept()?;
+            assert_eq!(tcp_clients()?, Clients::Connected);
+            server.set_nonblocking(true)?;
+            while server.write(&[0; 1 << 16]).is_ok() {}
+            assert_eq!(tcp_clients()?, Clients::InFlight);
+            drop(listener);
+            assert_eq!(tcp_clients()?, Clients::None);
+            Ok(())
+        };
+        crate::netns::within_new(test).unwrap();
+    }
 
     #[test]
     fn the_server_is_known_after_its_listener_has_closed() {

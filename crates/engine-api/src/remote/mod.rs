@@ -5,5 +5,5 @@ mod nodes;
 mod tasks;
 
 pub use self::managers::ManagerListener;
-pub use self::nodes::{Answers, LISTING_TIMEOUT, Nodes, read_json, silence};
+pub use self::nodes::{Nodes, manager_client};
 pub use self::tasks::{inspect_task, reach_tasks};

@@ -8,8 +8,9 @@ use engine_types::swarm::Task;
 use engine_types::{Error, ErrorKind};
 use serde_json::{Map, Value, json};
 use swarm_node::Asker;
+use swarm_node::remote::read_json;
 
-use super::nodes::{Nodes, read_json};
+use super::nodes::Nodes;
 use crate::backend::Api;
 use crate::reply::{Reply, created, ok};
 

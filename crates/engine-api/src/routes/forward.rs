@@ -7,12 +7,13 @@ use axum::extract::{Path, Request, State};
 use axum::http::{StatusCode, header};
 use engine_types::{Error, Result};
 use hyper_util::rt::TokioIo;
+use swarm_node::remote::read_json;
 
 use crate::backend::Api;
 use crate::client::FromManager;
 use crate::hijack::{splice, switching_protocols};
 use crate::params::Params;
-use crate::remote::{Nodes, read_json};
+use crate::remote::Nodes;
 use crate::reply::{Reply, no_content};
 use crate::routing::post;
 

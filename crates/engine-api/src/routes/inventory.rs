@@ -26,12 +26,6 @@ use crate::routing::get;
 /// How long plugins are asked for volumes that are new to this node. A silent one must not make the whole node look absent.
 const PLUGIN_SEARCH: Duration = Duration::from_secs(3);
 
-pub fn target(question: &Question) -> Result<String> {
-    let json = serde_json::to_vec(question).map_err(Error::system)?;
-    let question = BASE64_URL_SAFE_NO_PAD.encode(json);
-    Ok(format!("/pontoon/inventory?question={question}"))
-}
-
 pub fn routes() -> Router<Api> {
     Router::new().route("/pontoon/inventory", get(inventory))
 }

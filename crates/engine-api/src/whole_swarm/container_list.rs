@@ -10,15 +10,16 @@ use placement::compose;
 use placement::index::Kind;
 use serde_json::Value;
 use swarm_node::NodeEngine;
+use swarm_node::remote::{LISTING_TIMEOUT, filters_parameter};
 use tokio::time::timeout;
 
 use super::find::{self, Need};
 use super::listing;
-use super::messages::{filters_parameter, items, set, text};
+use super::messages::{items, set, text};
 use super::names::Naming;
 use crate::backend::Api;
 use crate::params::Params;
-use crate::remote::{LISTING_TIMEOUT, Nodes};
+use crate::remote::Nodes;
 use crate::reply::Reply;
 use crate::routing::get;
 

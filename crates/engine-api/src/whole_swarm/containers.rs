@@ -9,11 +9,12 @@ use futures_util::StreamExt as _;
 use placement::index::Kind;
 use serde_json::{Value, json};
 use swarm_node::NodeEngine;
+use swarm_node::remote::lines;
 
 use super::container_list::show_address;
 use super::find::{self, Need};
-use super::index;
-use super::messages::{items, lines, replace_parameter, set, text, with_query};
+use super::listing;
+use super::messages::{items, replace_parameter, set, text, with_query};
 use super::names::Naming;
 use crate::backend::Api;
 use crate::body;
@@ -180,7 +181,7 @@ async fn rename(
     let name = name.trim_start_matches('/');
     static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     // A node that hangs in a rename must not stop those on other nodes for good.
-    let _lock = tokio::time::timeout(find::LONG_WAIT, ONE_AT_A_TIME.lock()).await;
+    let _lock = tokio::time::timeout(swarm_node::remote::LONG_WAIT, ONE_AT_A_TIME.lock()).await;
     let mut holders = find::search(&api, &nodes, Kind::Container, name, Need::KnownHolders).await?;
     holders
         .found
@@ -191,7 +192,9 @@ async fn rename(
     holders.check_complete()?;
     let target = format!("{path}/rename?name={}", percent::encode(name));
     let response = nodes.forward(&found.node.id, &target, request).await?;
-    Ok(index::note_change(&api, &found.node).await.attach(response))
+    Ok(listing::note_change(&api, &found.node)
+        .await
+        .attach(response))
 }
 
 async fn commit(State(api): State<Api>, nodes: Nodes, params: Params, request: Request) -> Reply {

@@ -12,6 +12,7 @@ use engine_types::Result;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, future, stream};
 use serde_json::Value;
+use swarm_node::remote::{LISTING_TIMEOUT, filters_parameter, lines, read_json, silence};
 use swarm_node::{Cluster, NodeEngine};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -20,12 +21,12 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::find;
 use super::listing::Warnings;
-use super::messages::{filters_parameter, lines, set};
+use super::messages::set;
 use crate::backend::Api;
 use crate::body;
 use crate::events::EventQuery;
 use crate::params::Params;
-use crate::remote::{LISTING_TIMEOUT, Nodes, read_json, silence};
+use crate::remote::Nodes;
 use crate::reply::Reply;
 use crate::routing::get;
 

@@ -9,16 +9,14 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use placement::index::{Kind, SHORT_ID};
 use serde_json::Value;
+use swarm_node::remote::{LISTING_TIMEOUT, LONG_WAIT, filters_parameter, silence};
 use swarm_node::{NodeEngine, TaskContainer};
 use tokio::time::{Instant, timeout_at};
 
-use super::messages::{filters_parameter, items, text};
+use super::messages::{items, text};
 use super::names;
 use crate::backend::Api;
-use crate::remote::{LISTING_TIMEOUT, Nodes, silence};
-
-/// The wait for a node without whose answer the request fails.
-pub const LONG_WAIT: Duration = Duration::from_secs(5);
+use crate::remote::Nodes;
 
 /// Says which nodes have to answer before a short name counts as unique.
 #[derive(Clone, Copy, PartialEq)]

@@ -14,16 +14,16 @@ use futures_util::{StreamExt as _, stream};
 use placement::index::SHORT_ID;
 use serde_json::{Value, json};
 use swarm_node::NodeEngine;
+use swarm_node::remote::{Answers, LONG_WAIT, lines, read_json, silence};
 use tokio::time::timeout;
 
-use super::find::LONG_WAIT;
 use super::image_users;
 use super::listing::{self, Parts, WORK_TIMEOUT, Warnings};
-use super::messages::{Local, add, items, lines, replace_parameter, target, text};
+use super::messages::{Local, add, items, replace_parameter, target, text};
 use crate::backend::Api;
 use crate::body;
 use crate::params::Params;
-use crate::remote::{Answers, Nodes, read_json, silence};
+use crate::remote::Nodes;
 use crate::reply::Reply;
 use crate::routing::{delete, get, post};
 

@@ -5,11 +5,12 @@ use axum::extract::{Extension, Request, State};
 use engine_types::system::Info;
 use serde_json::{Value, json};
 use swarm_node::NodeEngine;
+use swarm_node::remote::read_json;
 
 use super::listing::Warnings;
 use super::messages::{Local, add, set};
 use crate::backend::Api;
-use crate::remote::{Nodes, read_json};
+use crate::remote::Nodes;
 use crate::reply::Reply;
 use crate::routing::get;
 

@@ -9,11 +9,11 @@ use engine_types::{Error, ErrorKind, Filters, Result};
 use serde::Serialize;
 use serde_json::Value;
 use swarm_node::NodeEngine;
+use swarm_node::remote::{Answers, LISTING_TIMEOUT, LONG_WAIT, filters_parameter};
 
-use super::find::LONG_WAIT;
-use super::messages::{filters_parameter, items, text};
+use super::messages::{items, text};
 use crate::backend::Api;
-use crate::remote::{Answers, LISTING_TIMEOUT, Nodes};
+use crate::remote::{Nodes, manager_client};
 use crate::reply::{Reply, ok};
 
 /// How long a node may measure, delete or download files.
@@ -157,4 +157,10 @@ pub async fn not_dangling(
         }
     }
     Ok(ids)
+}
+
+/// Updates the index after a client has made something on a node. The client's request succeeds in any case.
+pub async fn note_change(api: &Api, node: &NodeEngine) -> Warnings {
+    let noted = swarm_node::remote::note_change(&manager_client(&api.backend.cluster), node).await;
+    Warnings(Vec::from_iter(noted.err().map(|error| error.to_string())))
 }

@@ -1,25 +1,14 @@
 //! Builds requests for nodes, and reads their answers, whose shape cannot be trusted.
 
-use std::future::ready;
-
 use axum::Router;
-use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderValue, Method, Uri, header};
+use axum::http::Uri;
 use axum::response::Response;
 use encodings::percent;
-use engine_types::{Error, Filters, Result};
-use futures_util::stream::BoxStream;
-use futures_util::{StreamExt as _, TryStreamExt as _};
-use serde::Serialize;
-use serde_json::{Value, json};
-use tokio_util::codec::{FramedRead, LinesCodec};
-use tokio_util::io::StreamReader;
+use serde_json::Value;
 use tower::ServiceExt as _;
 
 use crate::version::ApiVersion;
-
-const MAX_LINE: usize = 1 << 20;
 
 /// The routes of this node's usual socket.
 #[derive(Clone)]
@@ -64,31 +53,6 @@ pub fn replace_parameter(uri: &Uri, key: &str, value: &str) -> String {
     let pairs = uri.query().unwrap_or_default().split_terminator('&');
     let others = pairs.filter(|pair| pair.split('=').next() != Some(key));
     Vec::from_iter([own.as_str()].into_iter().chain(others)).join("&")
-}
-
-pub fn filters_parameter(filters: &Filters) -> String {
-    format!("filters={}", percent::encode(&json!(filters.0).to_string()))
-}
-
-pub fn post_json(body: &impl Serialize) -> Result<Request> {
-    let mut request = Request::new(Body::from(
-        engine_types::to_json_verbatim(body).map_err(Error::system)?,
-    ));
-    *request.method_mut() = Method::POST;
-    let json = HeaderValue::from_static("application/json");
-    request.headers_mut().insert(header::CONTENT_TYPE, json);
-    Ok(request)
-}
-
-/// Reads JSON lines until the body ends or is faulty.
-pub fn lines(response: Response) -> BoxStream<'static, Value> {
-    let chunks = response.into_body().into_data_stream();
-    let reader = StreamReader::new(chunks.map_err(std::io::Error::other));
-    FramedRead::new(reader, LinesCodec::new_with_max_length(MAX_LINE))
-        .map(|line| serde_json::from_str::<Value>(&line.ok()?).ok())
-        .take_while(|value| ready(value.is_some()))
-        .filter_map(ready)
-        .boxed()
 }
 
 pub fn text<'a>(object: &'a Value, key: &str) -> &'a str {

@@ -11,7 +11,6 @@ mod events;
 mod find;
 mod image_users;
 mod images;
-mod index;
 mod info;
 mod listing;
 mod messages;
@@ -24,7 +23,6 @@ use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::{Extension, Router};
 
-pub use self::index::keep_index;
 use self::messages::Local;
 use crate::backend::Api;
 use crate::reply::Reply;

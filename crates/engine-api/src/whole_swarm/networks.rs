@@ -12,16 +12,17 @@ use placement::index::{Kind, SHORT_ID};
 use placement::read_back::{REQUESTED_DRIVER_LABEL, take_label};
 use serde_json::{Map, Value};
 use swarm_node::NodeEngine;
+use swarm_node::remote::{filters_parameter, post_json, read_json};
 use tokio::time::{Instant, sleep};
 
 use super::find::{self, Need};
 use super::listing::{self, Warnings};
-use super::messages::{Local, filters_parameter, items, post_json, set, text, with_query};
+use super::messages::{Local, items, set, text, with_query};
 use super::names::Naming;
 use crate::backend::Api;
 use crate::body::{self, Json};
 use crate::params::Params;
-use crate::remote::{Nodes, read_json};
+use crate::remote::Nodes;
 use crate::reply::{Reply, no_content, page_not_found};
 use crate::routing::{delete, get, post};
 

@@ -10,22 +10,20 @@ use engine_types::volume::{CreateRequest, ListResponse, Volume};
 use engine_types::{Error, Filters, Result};
 use placement::compose::PROJECT;
 use placement::index::Kind;
-use placement::inventory::{Inventory, Question};
 use placement::read_back::{MOVABLE, take_label};
 use serde_json::{Value, json};
 use swarm_node::NodeEngine;
+use swarm_node::remote::{LONG_WAIT, create_volume, filters_parameter};
 
-use super::find::{self, LONG_WAIT, Need};
-use super::index;
+use super::find::{self, Need};
 use super::listing::{self, Warnings};
-use super::messages::{filters_parameter, items, post_json, with_query};
+use super::messages::{items, with_query};
 use super::names::Naming;
 use crate::backend::Api;
 use crate::body::Json;
 use crate::params::Params;
-use crate::remote::{Nodes, read_json};
+use crate::remote::Nodes;
 use crate::reply::{Reply, created, no_content};
-use crate::routes::inventory;
 use crate::routing::{delete, get, post};
 
 /// Marks a project's volume whose node the user chose. The project's other volumes do not follow it.
@@ -79,46 +77,11 @@ async fn create(
             choose_node(&api, &nodes, &volume).await?
         }
     };
-    let mut made = create_on(&nodes, &node.id, &volume).await?;
+    let mut made = create_volume(&nodes, &node.id, &volume).await?;
     take_label(&mut made, MOVABLE);
-    Ok(index::note_change(&api, &node)
+    Ok(listing::note_change(&api, &node)
         .await
         .attach(created(&made)?))
-}
-
-async fn create_on(nodes: &Nodes, node_id: &str, volume: &CreateRequest) -> Result<Value> {
-    read_json(
-        nodes
-            .send(node_id, "/volumes/create", post_json(volume)?)
-            .await?,
-    )
-    .await
-}
-
-/// Moves a volume that is still as new. Several requests may do so at once.
-pub async fn move_new(nodes: &Nodes, volume: &CreateRequest, from: &str, to: &str) -> Result<()> {
-    let name = &volume.name;
-    create_on(nodes, to, volume).await?;
-    // The survey may have waited for another node for seconds.
-    let question = Question {
-        volumes: [name.clone()].into(),
-        ..Question::default()
-    };
-    let now: Inventory = nodes
-        .ask(from, Method::GET, &inventory::target(&question)?)
-        .await?;
-    if now.keeps_volume(name) {
-        return Err(Error::conflict(format!(
-            "volume {name} has just come into use: try again"
-        )));
-    }
-    nodes
-        .ask(
-            from,
-            Method::DELETE,
-            &format!("/volumes/{}?force=1", percent::encode(name)),
-        )
-        .await
 }
 
 /// A new volume waits on this node for its first container. Those of a project wait together, because one container may need several.

@@ -24,7 +24,7 @@ const HOSTS: &str = "/etc/pontoon-mesh/hosts";
 /// Without this file, the program was there before the service, and stays after it.
 const BROUGHT_PROGRAM: &str = "/etc/pontoon-mesh/brought-program";
 const SOCKET: &str = "pontoon-mesh.socket";
-const SERVICE: &str = "pontoon-mesh.service";
+pub(crate) const SERVICE: &str = "pontoon-mesh.service";
 /// These two answer Docker while the service is away.
 const ABSENT_SOCKET: &str = "pontoon-mesh-absent.socket";
 const ABSENT_SERVICE: &str = "pontoon-mesh-absent@.service";

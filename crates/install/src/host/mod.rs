@@ -57,7 +57,7 @@ fn check_host() -> Result<()> {
     );
     ensure!(
         !beside_docker::is_installed(),
-        "this host runs Pontoon's networks beside Docker: pontoon mesh add upgrades them, and pontoon mesh leave removes them"
+        "this host runs Pontoon's networks beside Docker: pontoon mesh upgrade upgrades them, and pontoon mesh leave removes them"
     );
     // A daemon listens on this name, whatever its flags are.
     let daemon = UnixStream::connect_addr(&SocketAddr::from_abstract_name("pontoon")?);

@@ -160,6 +160,16 @@ pub fn own_format() -> Option<&'static str> {
         .then_some("rpm")
 }
 
+/// Fails if another package needs Pontoon's, where apt and dnf would remove that one too.
+pub fn remove_own() -> Result<()> {
+    let mut names = vec!["pontoon-docker", "pontoon"];
+    if own_format() == Some("deb") {
+        return run_when_unlocked("dpkg", &[&["--remove"], &names[..]].concat()).map(drop);
+    }
+    names.retain(|name| run("rpm", &["--query", name]).is_ok());
+    run("rpm", &[&["--erase"], &names[..]].concat()).map(drop)
+}
+
 /// Installs a file with a new package of Pontoon, which restarts the daemon.
 pub fn upgrade_own(file: &str) -> Result<()> {
     if file.ends_with(".rpm") {

@@ -27,6 +27,8 @@ pub enum Step {
     /// A failure is only a warning. The upgrade is not taken back.
     CorrectRunc,
     RemovePackages(Vec<String>),
+    /// Its data and settings stay.
+    RemoveOwnPackage,
     PurgeFormerPackage,
     TakeDockersPlace,
     LeaveDockersPlace,
@@ -50,6 +52,7 @@ impl Display for Step {
             Self::AddPackages(names) => write!(f, "install the packages {}", names.join(", ")),
             Self::RemovePackages(names) => write!(f, "remove the packages {}", names.join(", ")),
             Self::TryPackage(name) => write!(f, "install the package {name}"),
+            Self::RemoveOwnPackage => write!(f, "remove Pontoon's packages"),
             Self::CorrectRunc => write!(f, "upgrade runc if it has known escapes"),
             Self::PurgeFormerPackage => write!(
                 f,
@@ -101,6 +104,7 @@ impl Step {
                 result
             }
             Self::TryPackage(name) => Self::AddPackages(vec![name]).apply(undo),
+            Self::RemoveOwnPackage => packages::remove_own(),
             Self::CorrectRunc => runc::correct(),
             Self::PurgeFormerPackage => packages::purge_former(),
             Self::TakeDockersPlace => {

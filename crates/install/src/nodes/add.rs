@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use swarm_node::{PathListing, Phase};
 
 use super::logins::Login;
-use super::manager::{ELECTION, Manager, retry, wait};
+use super::manager::{Manager, wait};
 use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
 use super::{closed_ports, context};
@@ -387,15 +387,17 @@ async fn compare_with_swarm(swarm: &Swarm<'_>, remote: &mut Remote) -> Result<()
 }
 
 async fn remember(remote: &mut Remote, access: &Access) {
+    let id = remote.membership().await.map(|own| own.node_id);
+    remember_login(remote, id, access);
+}
+
+/// `id` is that of the host in its swarm or mesh.
+pub fn remember_login(remote: &Remote, id: Result<String>, access: &Access) {
     let login = Login::with_options(&remote.name, &access.ssh_arguments);
-    if let Err(error) = remote
-        .membership()
-        .await
-        .and_then(|own| login.save(&own.node_id))
-    {
+    if let Err(error) = id.and_then(|id| login.save(&id)) {
         report(
             &remote.name,
-            &format!("warning: pontoon node upgrade will not remember this login: {error:#}"),
+            &format!("warning: an upgrade will not remember this login: {error:#}"),
         );
     }
 }
@@ -428,15 +430,7 @@ pub async fn undo(remote: &mut Remote) {
 /// The managers refuse to remove a node that still has a vote, so that goes first.
 async fn remove_node(manager: &Manager, remote: &mut Remote, id: &str) -> Result<()> {
     report(&remote.name, "undo: leave the swarm");
-    retry(ELECTION, async || {
-        if manager.nodes().await?.iter().any(|node| node.id == id) {
-            manager
-                .ask(ApiCall::new("DELETE", &format!("/nodes/{id}?force=1")))
-                .await?;
-        }
-        Ok(())
-    })
-    .await?;
+    manager.forget(id).await?;
     undo(remote).await;
     Ok(())
 }

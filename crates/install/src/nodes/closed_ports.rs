@@ -8,8 +8,9 @@ use serde_json::from_value;
 use swarm_node::Phase;
 use tokio::task::spawn_blocking;
 
+use super::logins::THIS_HOST;
 use super::manager::Manager;
-use super::remote::{Remote, THIS_HOST};
+use super::remote::Remote;
 use super::terminal::report;
 use crate::protocol::{Closed, Port, Probe, Request};
 

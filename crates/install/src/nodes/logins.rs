@@ -5,6 +5,9 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
+/// Stands for the host that runs the command. No destination of ssh has a space.
+pub const THIS_HOST: &str = "this host";
+
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Login {
     pub host: String,
@@ -63,6 +66,22 @@ impl Login {
             host: host.into(),
             ssh_arguments: last.map(|login| login.ssh_arguments).unwrap_or_default(),
         }
+    }
+
+    /// Like [`Self::named`], but `localhost` needs no ssh.
+    pub fn named_or_here(host: &str) -> Self {
+        if host == "localhost" {
+            return Self::at(THIS_HOST);
+        }
+        Self::named(host)
+    }
+
+    /// Returns the way to the host of the daemon at `url`, if that shows it.
+    pub fn of_daemon(url: &str) -> Option<Self> {
+        if url.starts_with("unix://") {
+            return Some(Self::at(THIS_HOST));
+        }
+        url.starts_with("ssh://").then(|| Self::named(url))
     }
 
     pub fn load(node_id: &str) -> Result<Option<Self>> {

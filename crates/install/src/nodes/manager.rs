@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 use swarm_node::Switch;
 use tokio::sync::Mutex;
 
-use super::logins::Login;
-use super::remote::{Access, Remote, THIS_HOST};
+use super::logins::{Login, THIS_HOST};
+use super::remote::{Access, Remote};
 use super::terminal::check_interrupt;
 use crate::protocol::{ApiCall, Request, release};
 
@@ -35,6 +35,8 @@ pub enum Manager {
 }
 
 impl Manager {
+    pub const ADVICE: &str = "run this on a manager, or name one with -H ssh://USER@HOST";
+
     pub async fn open(host: &str, access: &Access) -> Result<Self> {
         // ssh is to run with the user's own keys, so only the way to the socket takes sudo.
         let host = if needs_sudo(host) { THIS_HOST } else { host };
@@ -98,6 +100,30 @@ impl Manager {
         found.context(NO_NODE)
     }
 
+    /// A change of managers must not cost the quorum that a failed one has already weakened.
+    pub async fn check_quorum(&self) -> Result<()> {
+        for node in self.nodes().await? {
+            ensure!(
+                node.manager_status.is_none() || node.is_reachable_manager(),
+                "the manager {} is unreachable: bring it back, or remove it with pontoon node rm",
+                address(&node)
+            );
+        }
+        Ok(())
+    }
+
+    /// Removes a worker from the swarm's list, if it is still there.
+    pub async fn forget(&self, id: &str) -> Result<()> {
+        retry(ELECTION, async || {
+            if self.nodes().await?.iter().any(|node| node.id == id) {
+                self.ask(ApiCall::new("DELETE", &format!("/nodes/{id}?force=1")))
+                    .await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
     /// Changes a field of a node's spec.
     pub async fn set(&self, id: &str, field: &str, value: &str) -> Result<()> {
         // The node's version changes with its status.
@@ -117,6 +143,15 @@ impl Manager {
         if let Self::Ssh(remote) = self {
             remote.into_inner().close().await;
         }
+    }
+}
+
+/// A manager's status may have the address 0.0.0.0.
+pub fn address(node: &swarm::Node) -> String {
+    let advertised = node.manager_addr().unwrap_or_default();
+    match advertised.parse::<std::net::SocketAddr>() {
+        Ok(address) => address.ip().to_string(),
+        Err(_) => node.status.addr.clone(),
     }
 }
 

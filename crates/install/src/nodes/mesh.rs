@@ -8,11 +8,12 @@ use engine_types::pontoon::{MeshHost, MeshHostState};
 use futures_util::future::join_all;
 use serde_json::from_value;
 
-use super::add::undo;
+use super::add::{remember_login, undo};
 use super::closed_ports::probe_on;
 use super::context::typed_address;
+use super::logins::{Login, THIS_HOST};
 use super::manager::{retry, wait};
-use super::remote::{Access, Remote, THIS_HOST};
+use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
 use crate::protocol::{ApiCall, Membership, Port, Probe, Request, Returning};
 
@@ -36,13 +37,10 @@ pub struct MeshAdd {
 }
 
 async fn connect(host: &str, access: &Access) -> Result<Remote> {
-    let (remote, _) = access
-        .connect(if host == "localhost" { THIS_HOST } else { host })
-        .await?;
-    Ok(remote)
+    Ok(access.connect_as(&Login::named_or_here(host)).await?.0)
 }
 
-async fn list(remote: &mut Remote) -> Result<Vec<MeshHost>> {
+pub(super) async fn list(remote: &mut Remote) -> Result<Vec<MeshHost>> {
     Ok(from_value(
         remote
             .ask(Request::Api(ApiCall::new("GET", "/pontoon/mesh")))
@@ -50,7 +48,7 @@ async fn list(remote: &mut Remote) -> Result<Vec<MeshHost>> {
     )?)
 }
 
-async fn own_entry(remote: &mut Remote) -> Result<MeshHost> {
+pub(super) async fn own_entry(remote: &mut Remote) -> Result<MeshHost> {
     let own = list(remote)
         .await?
         .into_iter()
@@ -140,6 +138,10 @@ impl MeshAdd {
         }
         for remote in &mut *remotes {
             remote.ask(Request::Keep).await?;
+            if remote.name != THIS_HOST {
+                let id = own_entry(remote).await.map(|own| own.id);
+                remember_login(remote, id, access);
+            }
             report(&remote.name, "ready");
         }
         report(

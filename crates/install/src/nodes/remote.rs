@@ -15,7 +15,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
-use super::logins::Login;
+use super::logins::{Login, THIS_HOST};
 use super::release::{Platform, Release};
 use super::terminal::{self, report};
 use crate::protocol::{ApiCall, Reply, Request};
@@ -24,8 +24,6 @@ const LOGIN: &str = include_str!("login.sh");
 /// The limit for one step on a host, and for sending the program.
 const DEADLINE: Duration = Duration::from_secs(30 * 60);
 const MAX_LINE: u64 = 64 << 20;
-/// Stands for the host that runs the command. No destination of ssh has a space.
-pub const THIS_HOST: &str = "this host";
 
 /// How to log in, and what to bring.
 pub struct Access {

@@ -1,6 +1,5 @@
 //! `pontoon node upgrade`. Every node gets the program and is checked before the first one changes.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -9,11 +8,12 @@ use engine_types::swarm;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 
+use super::action::Action;
 use super::logins::Login;
-use super::manager::{Manager, wait};
-use super::remote::{Access, Remote, THIS_HOST};
+use super::manager::{Manager, address, wait};
+use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
-use crate::protocol::{Installed, Request, release};
+use crate::protocol::release;
 
 const AT_ONCE: usize = 32;
 const LOCKED: &str = "it is locked: run docker swarm unlock on it";
@@ -33,12 +33,6 @@ struct Node {
     action: Action,
 }
 
-enum Action {
-    Nothing,
-    ReplaceProgram,
-    InstallPackage { format: String, file: PathBuf },
-}
-
 impl Node {
     fn is_manager(&self) -> bool {
         self.listed.manager_status.is_some()
@@ -46,25 +40,6 @@ impl Node {
 
     fn restarts_a_manager(&self) -> bool {
         self.is_manager() && !matches!(self.action, Action::Nothing)
-    }
-
-    async fn install(&mut self) -> Result<()> {
-        match &self.action {
-            Action::Nothing => report(&self.remote.name, "has this program already"),
-            Action::ReplaceProgram => {
-                self.remote.ask(Request::Upgrade).await?;
-            }
-            Action::InstallPackage { format, file } => {
-                let bytes = std::fs::read(file)
-                    .with_context(|| format!("cannot read {}", file.display()))?;
-                let request = Request::UpgradePackage {
-                    format: format.clone(),
-                    length: bytes.len() as u64,
-                };
-                self.remote.ask_with(request, &bytes).await?;
-            }
-        }
-        Ok(())
     }
 
     async fn check_state(&mut self, manager: &Manager) -> Result<()> {
@@ -138,7 +113,7 @@ impl Upgrade {
         }
         ensure!(
             nodes.len() == hosts.len(),
-            "no node was changed: mend those that have failed, remove them with docker node rm, or name the others"
+            "no node was changed: mend those that have failed, remove them with pontoon node rm, or name the others"
         );
 
         let cluster: swarm::ClusterInfo = manager.get("/swarm").await?;
@@ -172,7 +147,7 @@ impl Upgrade {
         let own = match manager.membership().await {
             Ok(own) => own,
             Err(error) => {
-                bail!("{error:#}: run this on a manager, or name one with -H ssh://USER@HOST")
+                bail!("{error:#}: {}", Manager::ADVICE)
             }
         };
         if !self.hosts.is_empty() {
@@ -186,10 +161,8 @@ impl Upgrade {
                     &address(&node),
                     "left alone, because it does not run Pontoon",
                 );
-            } else if is_asked && self.manager.starts_with("unix://") {
-                hosts.push(Login::at(THIS_HOST));
-            } else if is_asked && self.manager.starts_with("ssh://") {
-                hosts.push(Login::named(&self.manager));
+            } else if is_asked && let Some(login) = Login::of_daemon(&self.manager) {
+                hosts.push(login);
             } else {
                 hosts.push(Login::load(&node.id)?.unwrap_or_else(|| Login::at(&address(&node))));
             }
@@ -200,12 +173,12 @@ impl Upgrade {
     async fn upgrade(&self, manager: &Manager, node: &mut Node) -> Result<()> {
         check_interrupt()?;
         if node.restarts_a_manager() {
-            wait(self.timeout, async || check_managers(manager).await).await?;
+            wait(self.timeout, async || manager.check_quorum().await).await?;
         }
         // 0.1.0 and 0.2.0 have no /pontoon/tunnels.
         let mut peers = node.remote.try_tunnels().await.unwrap_or_default();
         peers.retain(|peer| peer.answers);
-        node.install().await?;
+        node.action.apply(&mut node.remote).await?;
         let is_back = wait(self.timeout, async || {
             node.check_state(manager).await?;
             node.check_overlay(manager, &peers).await
@@ -216,25 +189,9 @@ impl Upgrade {
     }
 }
 
-/// A manager's status may have the address 0.0.0.0.
-fn address(node: &swarm::Node) -> String {
-    let advertised = node.manager_addr().unwrap_or_default();
-    match advertised.parse::<std::net::SocketAddr>() {
-        Ok(address) => address.ip().to_string(),
-        Err(_) => node.status.addr.clone(),
-    }
-}
-
 async fn prepare(manager: &Manager, login: &Login, access: &Access) -> Result<Node> {
     let (mut remote, platform) = access.connect_as(login).await?;
-    let action = match serde_json::from_value(remote.ask(Request::Inspect).await?)? {
-        Installed::Current => Action::Nothing,
-        Installed::Program => Action::ReplaceProgram,
-        Installed::Package { format } => Action::InstallPackage {
-            file: platform.package(&format)?,
-            format,
-        },
-    };
+    let action = Action::choose(&mut remote, platform).await?;
     let own = remote.membership().await?;
     ensure!(own.local_node_state != "locked", LOCKED);
     let listed = manager.node(&own.node_id).await?;
@@ -243,16 +200,4 @@ async fn prepare(manager: &Manager, login: &Login, access: &Access) -> Result<No
         listed,
         action,
     })
-}
-
-/// A restart must not cost the quorum that a failed manager has already weakened.
-async fn check_managers(manager: &Manager) -> Result<()> {
-    for node in manager.nodes().await? {
-        ensure!(
-            node.manager_status.is_none() || node.is_reachable_manager(),
-            "the manager {} is unreachable: bring it back or demote it first",
-            address(&node)
-        );
-    }
-    Ok(())
 }

@@ -63,7 +63,7 @@ pub fn command() -> Command {
 
 #[tokio::main(flavor = "current_thread")]
 pub async fn run(matches: &ArgMatches) -> Result<()> {
-    let host = client::host(matches);
+    let host = client::host(matches)?;
     let mut switch = state(&host).await?;
     if let Some((word, matches)) = matches.subcommand() {
         let is_on = word == "on";

@@ -10,7 +10,7 @@ use super::client::{host_arg, request};
 pub fn attach() -> Command {
     let arg = |name: &'static str, value, help| Arg::new(name).value_name(value).help(help);
     Command::new("attach")
-        .about("Connect a container to a bridge or interface of the host, and print the new interface's name")
+        .about("Connect a container to a bridge or interface of the host, and print the new name")
         .arg(arg("container", "CONTAINER", "Name or id").required(true))
         .arg(
             arg(

@@ -3,9 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches};
+use engine_types::system::Info;
+
+use crate::identity::KERNEL_MARK;
+use crate::instance_lock::is_daemon_running;
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -14,23 +18,47 @@ pub fn host_arg() -> Arg {
         .long("host")
         .short('H')
         .env("DOCKER_HOST")
-        .help("Daemon to ask: unix:///path, tcp://host:port or ssh://user@host [default: unix:///run/pontoon.sock, or unix:///var/run/docker.sock if there is none]")
+        .help("Daemon to ask: unix:///path, tcp://host:port or ssh://user@host [default: this host's daemon, or else that of Docker's context]")
 }
 
-pub fn mesh_arg() -> Arg {
-    Arg::new("mesh")
-        .long("mesh")
-        .action(ArgAction::SetTrue)
-        .help("Cover all hosts of the mesh [default: only if this host keeps Docker]")
+/// For a command that is about this host.
+pub fn local_host_arg() -> Arg {
+    host_arg().help("Daemon to ask: unix:///path, tcp://host:port or ssh://user@host [default: this host's daemon]")
 }
 
-/// Returns the query parameter for [`mesh_arg`]. Fails if it is set on a host without a mesh.
-pub fn mesh_query(matches: &ArgMatches) -> Result<&'static str> {
-    if !matches.get_flag("mesh") {
+pub fn scope_args() -> [Arg; 2] {
+    let flag = |name| Arg::new(name).long(name).action(ArgAction::SetTrue);
+    [
+        flag("all-hosts").help("Cover all hosts of the swarm or mesh, or fail [default: on a manager, and beside Docker]"),
+        flag("mesh").help("Like --all-hosts, but only in a mesh"),
+    ]
+}
+
+/// Returns the query parameter for [`scope_args`]. Fails if the daemon cannot cover what they ask for.
+pub fn scope_query(matches: &ArgMatches) -> Result<&'static str> {
+    if !matches.get_flag("mesh") && !matches.get_flag("all-hosts") {
         return Ok("");
     }
-    request(matches, "GET", "/pontoon/mesh")?;
+    if !matches.get_flag("mesh") && block_on(is_manager(&host(matches)?))? {
+        return Ok("");
+    }
+    let mesh = request(matches, "GET", "/pontoon/mesh");
+    if matches.get_flag("mesh") {
+        mesh?;
+    } else {
+        mesh.context("only a manager of a swarm or a host of a mesh covers all hosts")?;
+    }
     Ok("mesh=1")
+}
+
+/// The service beside Docker has no `/info`, and is no manager.
+pub async fn is_manager(host: &str) -> Result<bool> {
+    let Ok(body) = api_client::ask(host, "GET", "/info", TIMEOUT).await else {
+        return Ok(false);
+    };
+    Ok(serde_json::from_slice::<Info>(&body)?
+        .swarm
+        .control_available)
 }
 
 pub fn format_arg() -> Arg {
@@ -47,11 +75,21 @@ pub fn wants_json(matches: &ArgMatches) -> bool {
         .is_some_and(|f| f == "json")
 }
 
-pub fn host(matches: &ArgMatches) -> String {
-    matches
-        .get_one::<String>("host")
-        .cloned()
-        .unwrap_or_else(api_client::local_daemon)
+/// Returns the daemon that the user has named, or this host's, or that of Docker's context.
+pub fn host(matches: &ArgMatches) -> Result<String> {
+    let is_local = Path::new(api_client::OWN_SOCKET).exists() || is_daemon_running(KERNEL_MARK);
+    if !matches.contains_id("host")
+        && !is_local
+        && let Some(context) = api_client::context::current()?
+    {
+        return Ok(context.host);
+    }
+    Ok(local_host(matches))
+}
+
+pub fn local_host(matches: &ArgMatches) -> String {
+    let named = matches.get_one::<String>("host").cloned();
+    named.unwrap_or_else(api_client::local_daemon)
 }
 
 /// The socket of `pontoon subnet`, if one runs here with its usual files and `--host` names no other.
@@ -64,12 +102,16 @@ pub fn agent(matches: &ArgMatches) -> Option<String> {
 
 /// Returns the response body, or the daemon's own message as the error.
 pub fn request(matches: &ArgMatches, method: &str, path: &str) -> Result<Vec<u8>> {
-    request_to(&host(matches), method, path)
+    request_to(&host(matches)?, method, path)
 }
 
 pub fn request_to(host: &str, method: &str, path: &str) -> Result<Vec<u8>> {
+    block_on(api_client::ask(host, method, path, TIMEOUT))
+}
+
+fn block_on<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    runtime.block_on(api_client::ask(host, method, path, TIMEOUT))
+    runtime.block_on(request)
 }

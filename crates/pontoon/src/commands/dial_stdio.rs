@@ -4,13 +4,13 @@ use anyhow::Result;
 use clap::{ArgMatches, Command};
 use tokio::io::{AsyncWriteExt as _, copy, split, stdin, stdout};
 
-use super::client::{host, host_arg};
+use super::client::{local_host, local_host_arg};
 
 pub fn command() -> Command {
     Command::new("dial-stdio")
         .about("Connect standard input and output to the daemon")
         .hide(true)
-        .arg(host_arg())
+        .arg(local_host_arg())
 }
 
 pub fn run(matches: &ArgMatches) -> Result<()> {
@@ -18,7 +18,8 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         .enable_all()
         .build()?;
     let copied = runtime.block_on(async {
-        let (mut from_daemon, mut to_daemon) = split(api_client::connect(&host(matches)).await?);
+        let (mut from_daemon, mut to_daemon) =
+            split(api_client::connect(&local_host(matches)).await?);
         boxed::spawn(async move {
             let _ = copy(&mut stdin(), &mut to_daemon).await;
             to_daemon.shutdown().await

@@ -4,7 +4,7 @@ use anyhow::{Result, bail};
 use clap::{Arg, ArgMatches, Command};
 use doctor::{Installation, Report, State};
 
-use super::client::{self, format_arg, host_arg, wants_json};
+use super::client::{self, format_arg, local_host_arg, wants_json};
 use super::table::Table;
 use crate::daemon::docker_info::confinement_warnings;
 use crate::data_root;
@@ -26,7 +26,7 @@ pub fn command() -> Command {
              socket, checks only that.\n\n\
              Exits with status 1 if there is a problem.",
         )
-        .arg(host_arg())
+        .arg(local_host_arg())
         .arg(format_arg())
         .arg(Arg::new("flags").last(true).num_args(0..).help("Flags to check instead of those of the running daemon or of /etc/default/pontoon"))
 }
@@ -47,7 +47,7 @@ pub async fn run(matches: &ArgMatches) -> Result<bool> {
             Err(error) => settings.mistakes.push(format!("{error:#}")),
         }
     }
-    let host = client::host(matches);
+    let host = client::local_host(matches);
     let report = doctor::check(&installation(settings), &host, client::agent(matches)).await;
     if wants_json(matches) {
         println!("{}", serde_json::to_string(&report)?);

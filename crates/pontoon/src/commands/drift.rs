@@ -34,7 +34,7 @@ pub fn command() -> Command {
 /// Returns whether there is no difference.
 pub fn run(matches: &ArgMatches) -> Result<bool> {
     let agent = client::agent(matches).filter(|_| !is_daemon_running(KERNEL_MARK));
-    let host = agent.unwrap_or_else(|| client::host(matches));
+    let host = agent.map_or_else(|| client::host(matches), Ok)?;
     if let Some(seconds) = matches.get_one::<u64>("hold") {
         request_to(
             &host,

@@ -46,7 +46,7 @@ fn ports(text: &str) -> Result<(u16, u16), &'static str> {
 pub async fn run(matches: &ArgMatches) -> Result<()> {
     let service: String = matches.get_one("service").cloned().unwrap_or_default();
     let (local, port): (u16, u16) = matches.get_one("ports").copied().unwrap_or_default();
-    let host = host(matches);
+    let host = host(matches)?;
     let path = format!(
         "/pontoon/forward?service={}&port={port}",
         percent::encode(&service)

@@ -1,38 +1,38 @@
-//! `pontoon mesh`: makes a mesh of hosts that run Docker, and lists and removes the hosts of any mesh.
+//! `pontoon mesh`: makes a mesh of hosts that run Docker, and upgrades, lists and removes the hosts of any mesh.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use encodings::percent;
 use engine_types::pontoon::{MeshHost, MeshHostState};
-use install::nodes::{MeshAdd, interruptible, leave_mesh};
+use install::nodes::{MeshAdd, MeshHosts, interruptible, leave_mesh, upgrade_mesh};
 
-use super::client::{format_arg, host_arg, request, wants_json};
-use super::node::{access, hosts_arg, ssh_args, strings, timeout_arg};
+use super::client::{format_arg, host, host_arg, request, wants_json};
+use super::node::{access, hosts_arg, ssh_args, strings, timeout, timeout_arg};
 use super::table::Table;
 use crate::daemon::without_engine;
 
 pub fn command() -> Command {
     Command::new("mesh")
-        .about("Connect hosts that run Docker, and list and remove the hosts of a mesh")
+        .about("Add, upgrade, list and remove the hosts of a mesh, which may keep Docker")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(add_command())
-        .subcommand(leave_command())
-        .subcommand(without_engine::command())
+        .subcommand(upgrade_command())
         .subcommand(
             Command::new("ls")
                 .about("List the hosts, and how this one reaches them")
                 .long_about(
                     "List the hosts, and how this one reaches them.\n\n\
-                     A host is direct, relayed by another, or unreachable. The endpoint is its address or the relay's, \
+                     A host is direct, relayed by another, or unreachable. ENDPOINT is its address or the relay's, \
                      with /tcp where UDP does not pass. KEYS is session once the two have agreed on packet keys.",
                 )
                 .arg(host_arg())
                 .arg(format_arg()),
         )
+        .subcommand(leave_command())
         .subcommand(
             Command::new("rm")
                 .about("Remove a host that is gone for good")
@@ -46,6 +46,21 @@ pub fn command() -> Command {
                 .arg(Arg::new("name").required(true).value_name("HOST").help("Name or id of the host"))
                 .arg(host_arg()),
         )
+        .subcommand(without_engine::command())
+}
+
+fn upgrade_command() -> Command {
+    Command::new("upgrade")
+        .about("Replace the program of the mesh's hosts by this one, over ssh")
+        .long_about(
+            "Replace the program of the mesh's hosts by this one, over ssh.\n\n\
+             Checks all hosts first. Then upgrades one after the other, and stops at the first that does not reach the others \
+             again. Containers keep running. The hosts may run Docker or Pontoon's engine. No host is added or let back in.",
+        )
+        .arg(hosts_arg().help("Hosts, as ssh names them; localhost for this one [default: all, as mesh add has reached them]"))
+        .arg(host_arg())
+        .args(ssh_args())
+        .arg(timeout_arg())
 }
 
 fn add_command() -> Command {
@@ -101,9 +116,24 @@ async fn add(matches: &ArgMatches) -> Result<()> {
         via: strings(matches, "via"),
         readmit: matches.get_flag("readmit"),
         password: matches.get_one("password-file").map(read).transpose()?,
-        timeout: Duration::from_secs(matches.get_one("timeout").copied().unwrap_or_default()),
+        timeout: timeout(matches),
     };
     interruptible(add.run(&access(matches)?)).await
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn upgrade(matches: &ArgMatches) -> Result<()> {
+    let named = strings(matches, "hosts");
+    let hosts = if named.is_empty() {
+        MeshHosts::KnownTo(host(matches)?)
+    } else {
+        ensure!(
+            matches.value_source("host") != Some(ValueSource::CommandLine),
+            "--host finds all hosts of a mesh, and the arguments name some: choose one"
+        );
+        MeshHosts::Named(named)
+    };
+    interruptible(upgrade_mesh(hosts, timeout(matches), &access(matches)?)).await
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -119,6 +149,7 @@ async fn leave(matches: &ArgMatches) -> Result<()> {
 pub fn run(matches: &ArgMatches) -> Result<()> {
     match matches.subcommand() {
         Some(("add", matches)) => add(matches)?,
+        Some(("upgrade", matches)) => upgrade(matches)?,
         Some(("leave", matches)) => leave(matches)?,
         Some(("serve", matches)) => without_engine::run(matches)?,
         Some(("ls", matches)) => {

@@ -74,7 +74,7 @@ pub fn command() -> Command {
         .arg(flag("inbound", "Let containers connect to the host's ports at that address"))
         .arg(list("forward", "CIDR", "Let the machines of this subnet reach the network under that address").value_parser(value_parser!(IpNet)));
     Command::new("network")
-        .about("Network commands that docker network does not have")
+        .about("Manage the networks of a mesh, put the host on a network, and explain connectivity")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(create)
@@ -163,7 +163,7 @@ fn all<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, flag: &str) -> Ve
 #[tokio::main(flavor = "current_thread")]
 async fn post(matches: &ArgMatches, path: &str, body: &impl Serialize) -> Result<Vec<u8>> {
     api_client::ask_with_json(
-        &host(matches),
+        &host(matches)?,
         "POST",
         path,
         serde_json::to_string(body)?,

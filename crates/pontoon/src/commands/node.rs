@@ -1,4 +1,4 @@
-//! `pontoon node`: makes servers nodes of a swarm and upgrades them, over ssh.
+//! `pontoon node`: adds, upgrades and removes the nodes of a swarm, over ssh.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use install::nodes::{Access, Add, Release, Upgrade, interruptible};
+use install::nodes::{Access, Add, Leave, Release, Upgrade, interruptible, remove_node};
 
 use super::client::{self, host_arg};
 use super::node_ls;
@@ -42,15 +42,35 @@ pub fn command() -> Command {
              Checks all nodes first. Then upgrades one after the other, managers last, and stops at the first that does not \
              come back. Containers keep running. A node with a .deb or .rpm gets the new package, which needs --from.",
         )
-        .arg(hosts.help("Nodes, as ssh names them [default: all, as node add has reached them, or else at their addresses in the swarm]"));
-    let manager = host_arg().help("Manager to ask: unix:///path, tcp://host:port or ssh://user@host [default: this host's daemon]");
+        .arg(hosts.clone().help("Nodes, as ssh names them [default: all, as node add has reached them, or else at their addresses in the swarm]"));
+    let leave = Command::new("leave")
+        .about("Drain nodes, take them out of the swarm and remove Pontoon from them, over ssh")
+        .long_about(
+            "Drain nodes, take them out of the swarm and remove Pontoon from them, over ssh.\n\n\
+             Checks all hosts first. Then moves their tasks, and waits until those run elsewhere. If one does not, the nodes \
+             stay in the swarm and take tasks again. A manager is demoted. Images, volumes and settings stay on the hosts.\n\n\
+             To end a swarm, name all its nodes and add --force.",
+        )
+        .arg(hosts.required(true).help("Nodes, as ssh names them; localhost for this one"))
+        .arg(flag("force").help("Also if a container is no task, a task has a local volume, or a task runs nowhere else"));
+    let remove = Command::new("rm")
+        .about("Remove a node that is gone for good")
+        .long_about(
+            "Remove a node that is gone for good.\n\n\
+             The node has to be down. A manager is demoted first, which needs a quorum of the others.",
+        )
+        .arg(Arg::new("name").required(true).value_name("NODE").help("Host name or id of the node"));
+    let manager = host_arg().help("Manager to ask: unix:///path, tcp://host:port or ssh://user@host [default: this host's daemon, or else that of Docker's context]");
+    let over_ssh = |command: Command| command.arg(&manager).args(ssh_args()).arg(timeout_arg());
     Command::new("node")
-        .about("Add and upgrade the nodes of a swarm over ssh, and list their paths")
+        .about("Add, upgrade, list and remove the nodes of a swarm")
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .subcommand(add.arg(&manager).args(ssh_args()).arg(timeout_arg()))
+        .subcommand(over_ssh(add))
+        .subcommand(over_ssh(upgrade))
         .subcommand(node_ls::command())
-        .subcommand(upgrade.arg(manager).args(ssh_args()).arg(timeout_arg()))
+        .subcommand(over_ssh(leave))
+        .subcommand(over_ssh(remove))
         .subcommand(Command::new("agent").hide(true))
 }
 
@@ -83,7 +103,7 @@ pub(super) fn timeout_arg() -> Arg {
         .value_name("DURATION")
         .default_value("60s")
         .value_parser(seconds)
-        .help("How long to wait until a node works")
+        .help("How long to wait for each step on a host")
 }
 
 pub(super) fn strings(matches: &ArgMatches, name: &str) -> Vec<String> {
@@ -111,30 +131,51 @@ fn destination(text: &str) -> Result<String, &'static str> {
     Ok(text.into())
 }
 
+pub(super) fn timeout(matches: &ArgMatches) -> Duration {
+    Duration::from_secs(matches.get_one("timeout").copied().unwrap_or_default())
+}
+
 #[tokio::main(flavor = "current_thread")]
 pub async fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
-    if let Some(("ls", matches)) = matches.subcommand() {
-        return node_ls::run(matches).await;
+    match matches.subcommand() {
+        Some(("add", m)) => add(m).await,
+        Some(("upgrade", m)) => {
+            let upgrade = Upgrade {
+                hosts: strings(m, "hosts"),
+                manager: client::host(m)?,
+                timeout: timeout(m),
+            };
+            interruptible(upgrade.run(&access(m)?)).await
+        }
+        Some(("ls", m)) => node_ls::run(m).await,
+        Some(("leave", m)) => {
+            let leave = Leave {
+                hosts: strings(m, "hosts"),
+                manager: client::host(m)?,
+                force: m.get_flag("force"),
+                timeout: timeout(m),
+            };
+            interruptible(leave.run(&access(m)?)).await
+        }
+        Some(("rm", m)) => {
+            let name = m.get_one::<String>("name").map_or("", String::as_str);
+            interruptible(remove_node(
+                &client::host(m)?,
+                name,
+                timeout(m),
+                &access(m)?,
+            ))
+            .await?;
+            println!("{name}");
+            Ok(())
+        }
+        _ => install::agent::serve(crate::manual::files(command_line)?).await,
     }
-    let Some((name @ ("add" | "upgrade"), m)) = matches.subcommand() else {
-        return install::agent::serve(crate::manual::files(command_line)?).await;
-    };
+}
+
+async fn add(m: &ArgMatches) -> Result<()> {
     let access = access(m)?;
     let hosts = strings(m, "hosts");
-    let manager = client::host(m);
-    let timeout = Duration::from_secs(m.get_one("timeout").copied().unwrap_or_default());
-    if name == "upgrade" {
-        return interruptible(
-            Upgrade {
-                hosts,
-                manager,
-                timeout,
-            }
-            .run(&access),
-        )
-        .await;
-    }
-
     let is_new = m.get_flag("init");
     ensure!(
         !is_new || m.value_source("host") != Some(ValueSource::CommandLine),
@@ -147,11 +188,11 @@ pub async fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
     );
     let add = Add {
         hosts,
-        manager: (!is_new).then_some(manager),
+        manager: (!is_new).then(|| client::host(m)).transpose()?,
         anywhere: m.get_flag("anywhere"),
         as_managers: m.get_flag("manager"),
         advertise_addr,
-        timeout,
+        timeout: timeout(m),
     };
     interruptible(add.run(&access)).await
 }

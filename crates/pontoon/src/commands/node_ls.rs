@@ -1,24 +1,63 @@
-//! `pontoon node ls`: the paths between the nodes of a swarm.
+//! `pontoon node ls`: the nodes of a swarm, or the paths between them.
 
 use anyhow::{Result, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use encodings::percent;
+use engine_types::swarm::Node;
+use serde::Serialize;
 use swarm_node::{PathListing, Phase};
 
-use super::client::{self, TIMEOUT, format_arg, host_arg, wants_json};
+use super::client::{self, TIMEOUT, format_arg, host_arg, is_manager, wants_json};
 use super::table::{Table, print_all, printable};
 
 /// One long text of a node must not widen every line.
 const MAX_CELL: usize = 100;
 
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Listing<'a> {
+    #[serde(flatten)]
+    paths: &'a PathListing,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    nodes: &'a [Member],
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Member {
+    #[serde(rename = "ID")]
+    id: String,
+    name: String,
+    address: String,
+    state: String,
+    availability: String,
+    role: String,
+    engine: String,
+}
+
+impl From<Node> for Member {
+    fn from(node: Node) -> Self {
+        Self {
+            address: install::nodes::address(&node),
+            id: node.id,
+            name: node.description.hostname,
+            state: node.status.state,
+            availability: node.spec.availability,
+            role: node.spec.role,
+            engine: node.description.engine.engine_version,
+        }
+    }
+}
+
 pub fn command() -> Command {
     let flag = |name| Arg::new(name).long(name).action(ArgAction::SetTrue);
     Command::new("ls")
-        .about("List the paths to the other nodes, while pontoon swarm anywhere is on")
+        .about("List the nodes, or with pontoon swarm anywhere, how this one reaches them")
         .long_about(
-            "List the paths to the other nodes, while pontoon swarm anywhere is on.\n\n\
+            "List the nodes, or with pontoon swarm anywhere, how this one reaches them.\n\n\
+             Without anywhere, only a manager knows the nodes. In JSON they are the field Nodes.\n\n\
              A path is LAN, direct, relayed by another node, TCP, unreachable, or idle if nothing \
-             was sent lately. The endpoint is the address of the other node or of the relay. The \
+             was sent lately. ENDPOINT is the address of the other node or of the relay. The \
              MTU is the underlay's: the tunnel splits longer packets.\n\n\
              Exits with status 1 if a node cannot be asked, or its tunnel does not work.",
         )
@@ -48,18 +87,35 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
     if let Some(node) = matches.get_one::<String>("node") {
         path += &format!("&node={}", percent::encode(node));
     }
-    let body = api_client::ask(&client::host(matches), "GET", &path, TIMEOUT).await?;
+    let host = client::host(matches)?;
+    let body = api_client::ask(&host, "GET", &path, TIMEOUT).await?;
     let nodes: Vec<PathListing> = serde_json::from_slice(&body)?;
     let is_off = |node: &PathListing| node.switch.phase == Phase::Off && node.error.is_empty();
+    let has_paths = !nodes.iter().all(is_off);
+    let mut members = Vec::new();
+    if !has_paths && !matches.contains_id("node") && is_manager(&host).await? {
+        let body = api_client::ask(&host, "GET", "/nodes", TIMEOUT).await?;
+        let listed: Vec<Node> = serde_json::from_slice(&body)?;
+        members.extend(listed.into_iter().map(Member::from));
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+    }
     if wants_json(matches) {
-        print_all(&(serde_json::to_string(&nodes)? + "\n"))?;
-    } else if nodes.iter().all(is_off) {
+        let listing = |paths| Listing {
+            paths,
+            nodes: &members,
+        };
+        let listings = Vec::from_iter(nodes.iter().map(listing));
+        print_all(&(serde_json::to_string(&listings)? + "\n"))?;
+    } else if has_paths {
+        print_all(&table(&nodes))?;
+    } else {
+        if !members.is_empty() {
+            print_all(&member_table(&members))?;
+        }
         eprintln!(
             "pontoon swarm anywhere is off, so nodes reach each other at their advertised \
              addresses: see docker node ls and pontoon doctor"
         );
-    } else {
-        print_all(&table(&nodes))?;
     }
     for node in &nodes {
         if let Some(warning) = &node.warning {
@@ -70,6 +126,32 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
     let errors = Vec::from_iter(failed.map(|node| format!("{}: {}", node.name, node.error)));
     ensure!(errors.is_empty(), printable(&errors.join("; ")));
     Ok(())
+}
+
+fn member_table(members: &[Member]) -> String {
+    let head = [
+        "ID",
+        "NAME",
+        "ADDRESS",
+        "STATE",
+        "AVAILABILITY",
+        "ROLE",
+        "ENGINE",
+    ];
+    let mut rows = vec![head.map(String::from)];
+    for one in members {
+        let cells = [
+            &one.id,
+            &one.name,
+            &one.address,
+            &one.state,
+            &one.availability,
+            &one.role,
+            &one.engine,
+        ];
+        rows.push(cells.map(|cell| printable(cell)));
+    }
+    lines(rows)
 }
 
 fn table(nodes: &[PathListing]) -> String {
@@ -85,19 +167,23 @@ fn table(nodes: &[PathListing]) -> String {
     let mut rows = vec![head.map(String::from)];
     for node in nodes {
         for path in &node.paths {
-            rows.push(
-                [
-                    printable(&node.name),
-                    printable(&path.name),
-                    printable(&path.label()),
-                    path.endpoint.map(|to| to.to_string()).unwrap_or_default(),
-                    path.round_trip().unwrap_or_default(),
-                    path.mtu.map(|mtu| mtu.to_string()).unwrap_or_default(),
-                    printable(&path.reason),
-                ]
-                .map(|cell| cell.chars().take(MAX_CELL).collect()),
-            );
+            rows.push([
+                printable(&node.name),
+                printable(&path.name),
+                printable(&path.label()),
+                path.endpoint.map(|to| to.to_string()).unwrap_or_default(),
+                path.round_trip().unwrap_or_default(),
+                path.mtu.map(|mtu| mtu.to_string()).unwrap_or_default(),
+                printable(&path.reason),
+            ]);
         }
+    }
+    lines(rows)
+}
+
+fn lines(mut rows: Vec<[String; 7]>) -> String {
+    for cell in rows.iter_mut().flatten() {
+        *cell = cell.chars().take(MAX_CELL).collect();
     }
     let mut table = Table {
         widths: [0; 7],

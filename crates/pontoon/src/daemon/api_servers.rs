@@ -38,7 +38,8 @@ impl ApiServers {
             shutdown(),
         ));
         if !swarm_endpoints.is_empty() {
-            boxed::spawn(engine_api::keep_index(backend.cluster.clone()));
+            let client = engine_api::manager_client(&backend.cluster);
+            boxed::spawn(swarm_node::remote::keep_index(client));
         }
         let listeners = listeners.into_iter().map(|l| (l, Scope::Node));
         let endpoints = swarm_endpoints.into_iter().map(|l| (l, Scope::WholeSwarm));

@@ -31,7 +31,6 @@ use tracing::{info, warn};
 
 mod api_servers;
 mod cluster_store;
-mod discovery;
 pub mod docker_info;
 mod engine_config;
 mod flannel;
@@ -228,7 +227,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     }
     boxed::spawn(networks.clone().keep_host_exposed());
     if let Some(settings) = &settings.discovery {
-        discovery::start(settings.clone(), cluster.clone())?;
+        swarm_node::discovery::start(settings.clone(), cluster.clone())?;
     }
     let backend = Backend {
         engine: engine.clone(),

@@ -1,17 +1,9 @@
 //! `--swarm-discovery` and `--swarm-master`, beside the `--cluster-` settings that the first Swarm's hosts had.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use swarm_node::discovery::Discovery;
 
 use super::options::Options;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Discovery {
-    pub location: kv::Location,
-    pub options: kv::Options,
-    /// An address or an interface. Empty if the swarm is to choose.
-    pub advertise: String,
-    pub is_master: bool,
-}
 
 pub fn discovery(options: &Options) -> Result<Option<Discovery>> {
     let is_master = options.bool("swarm-master", false);

@@ -35,7 +35,6 @@ mod tls;
 pub mod unit;
 
 pub use self::cluster_store::ClusterStore;
-pub use self::discovery::Discovery;
 use self::flags::{FLAGS, Flag, Support};
 pub use self::mesh::Mesh;
 pub use self::network::SubnetLease;
@@ -113,7 +112,7 @@ pub struct Settings {
     pub device_specs: Vec<PathBuf>,
     pub subnet_lease: Option<SubnetLease>,
     pub swarm_advertise_addr: Option<String>,
-    pub discovery: Option<Discovery>,
+    pub discovery: Option<swarm_node::discovery::Discovery>,
     pub swarm_store: Option<SwarmStore>,
     /// Shares networks with other hosts without a swarm.
     pub cluster_store: Option<ClusterStore>,

@@ -1,4 +1,4 @@
-//! `pontoon node add` and `upgrade`, against servers with a real sshd, sudo, apt and systemd.
+//! `pontoon node`, against servers with a real sshd, sudo, apt and systemd.
 
 use std::path::Path;
 
@@ -39,7 +39,7 @@ impl Admin {
 
     fn line(&self, program: &Path, arguments: &str) -> String {
         format!(
-            "env DOCKER_CONFIG={dir}/docker XDG_STATE_HOME={dir}/state {} node {arguments} -o User=admin -o IdentityFile={dir}/key -o UserKnownHostsFile={dir}/known -o StrictHostKeyChecking=accept-new",
+            "env -u DOCKER_HOST DOCKER_CONFIG={dir}/docker XDG_STATE_HOME={dir}/state {} node {arguments} -o User=admin -o IdentityFile={dir}/key -o UserKnownHostsFile={dir}/known -o StrictHostKeyChecking=accept-new",
             program.display(),
             dir = self.0.dir().display()
         )
@@ -169,6 +169,69 @@ fn servers_become_a_swarm_and_are_upgraded_in_order() {
         assert_eq!(size, newer.metadata().unwrap().len().to_string());
     }
     lab.assert_clean();
+}
+
+#[lab::test(full, busy)]
+fn nodes_leave_by_the_context_that_init_has_created() {
+    if skip_on_docker("node leave is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[3]);
+    let admin = Admin::new(lab.outside());
+    let [h1, h2, h3] = lab.hosts();
+    let [m1, m2, m3] = [&h1, &h2, &h3].map(|host| admin.boot(host));
+    let node = |arguments: String, status| admin.node(&binary(), &arguments, status);
+    node(
+        format!(
+            "add --init --manager --timeout 2m {} {} {}",
+            h1.addr, h2.addr, h3.addr
+        ),
+        0,
+    );
+    let config = admin.0.dir().join("docker").display().to_string();
+    admin.0.ok(&format!(
+        "env -u DOCKER_HOST docker --config {config} context use pontoon-h1"
+    ));
+    let listed = m1.ok("pontoon node ls");
+    assert_eq!(listed.matches(" manager ").count(), 3, "{listed}");
+
+    h1.import_busybox().unwrap();
+    let create = "docker service create -q --stop-signal KILL";
+    h1.ok(&format!(
+        "{create} --name web --replicas 3 busybox sleep 1d"
+    ));
+    h1.ok(&format!("{create} --name db --constraint node.hostname==h2 --mount src=data,dst=/data busybox sleep 1d"));
+    h2.ok("docker run -d --name own $(docker images -qa | head -1) sleep 1d");
+    let refusal = node(format!("leave {}", h2.addr), 1);
+    assert!(refusal.contains("own is no task") && refusal.contains("its volume data"));
+    assert!(node(format!("leave {}", h1.addr), 1).contains("name another one with -H"));
+    assert!(node("rm h2".into(), 1).contains("h2 is not down"));
+    assert_eq!(h2.ok("docker ps -q | wc -l"), "3");
+
+    h2.ok("docker rm -f own");
+    h1.ok("docker service update -q --mount-rm /data db");
+    assert!(node(format!("leave --timeout 15s {}", h2.addr), 1).contains("runs on no other node"));
+    eventually_eq(60, "1".to_owned(), || {
+        h2.ok("docker ps -qf name=db | wc -l")
+    });
+
+    h1.ok("docker service rm db");
+    node(format!("leave {}", h2.addr), 0);
+    assert_eq!(h1.ok("docker service ls --format {{.Replicas}}"), "3/3");
+    assert!(!h1.ok(NODES).contains("h2"));
+    m2.ok("! pgrep 'pontoon|conmon' && test ! -e /usr/local/bin/pontoon && test -d /var/lib/pontoon/volumes/data");
+
+    h1.ok("docker node demote h3");
+    eventually_eq(60, "1".to_owned(), || {
+        h1.ok("docker info -f {{.Swarm.Managers}}")
+    });
+    m3.ok("pontoon install --undo");
+    wait_until(90, "h3 is down", || h1.ok(NODES).contains("h3 Down"));
+    node("rm h3".into(), 0);
+    assert_eq!(h1.ok(NODES), "h1 Ready Active Leader");
+    assert!(node(format!("leave {}", h1.addr), 1).contains("the swarm would end"));
+    node(format!("leave --force {}", h1.addr), 0);
+    m1.ok("! pgrep 'pontoon|conmon' && test ! -e /usr/local/bin/pontoon");
 }
 
 /// The laptop has only `docker`, `curl`, and ssh as `admin`, under names that only its own configuration knows.
@@ -376,6 +439,8 @@ fn a_server_with_the_package_and_a_password_for_sudo() {
     machine.ok("echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin");
     machine.ok("runuser -u admin -- /newer node upgrade --from / && cmp /newer /proc/$(cat /run/pontoon.pid)/exe && grep mine /etc/default/pontoon");
     assert_eq!(machine.ok("find /usr/local -name '*pontoon*'"), "");
+    machine.ok("/newer node leave --force localhost && test ! -e /usr/bin/pontoon && test -d /var/lib/pontoon");
+    machine.ok("grep mine /etc/default/pontoon && dpkg -i /pontoon_*.deb");
     lab.assert_clean();
 }
 

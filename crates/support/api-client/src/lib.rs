@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod context;
 pub mod ssh;
 pub mod tls;
 
@@ -16,6 +17,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 
+pub const OWN_SOCKET: &str = "/run/pontoon.sock";
 const NO_ANSWER: &str = "no answer from the daemon";
 
 /// The daemon's message about an object that it does not have.
@@ -32,8 +34,8 @@ impl std::error::Error for NotFound {}
 
 /// Returns the address of this host's daemon. Beside Docker, Pontoon has a socket of its own.
 pub fn local_daemon() -> String {
-    if std::path::Path::new("/run/pontoon.sock").exists() {
-        return "unix:///run/pontoon.sock".into();
+    if std::path::Path::new(OWN_SOCKET).exists() {
+        return format!("unix://{OWN_SOCKET}");
     }
     "unix:///var/run/docker.sock".into()
 }
@@ -94,8 +96,8 @@ pub async fn connect(host: &str) -> Result<Box<dyn Stream>> {
                 .await
                 .with_context(unreachable)?;
             tcp.set_nodelay(true)?;
-            if tls::is_wanted() {
-                return Ok(Box::new(tls::handshake(address, tcp).await?));
+            if let Some(dir) = tls::certificates_for(host) {
+                return Ok(Box::new(tls::handshake(address, tcp, &dir).await?));
             }
             Box::new(tcp)
         }

@@ -1,6 +1,6 @@
 //! TLS to a daemon, with the docker CLI's variables and files.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
@@ -8,25 +8,27 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-fn variable(name: &str) -> Option<PathBuf> {
-    std::env::var_os(name)
-        .filter(|value| !value.is_empty())
-        .map(PathBuf::from)
-}
+use crate::context::{self, config_dir, variable};
 
-pub(crate) fn is_wanted() -> bool {
-    variable("DOCKER_TLS_VERIFY").is_some()
+/// Returns the folder with the certificates for a daemon, if it is to be reached by TLS.
+pub(crate) fn certificates_for(host: &str) -> Option<PathBuf> {
+    if variable("DOCKER_TLS_VERIFY").is_some() {
+        return Some(certificate_dir());
+    }
+    let context = context::current().ok()??;
+    context.certificates.filter(|_| context.host == host)
 }
 
 /// Returns Docker's directory for certificates.
 pub fn certificate_dir() -> PathBuf {
-    let home = variable("HOME").unwrap_or_else(|| "/root".into());
-    let given = variable("DOCKER_CERT_PATH").or_else(|| variable("DOCKER_CONFIG"));
-    given.unwrap_or_else(|| home.join(".docker"))
+    variable("DOCKER_CERT_PATH").unwrap_or_else(config_dir)
 }
 
-pub(crate) async fn handshake(address: &str, tcp: TcpStream) -> Result<TlsStream<TcpStream>> {
-    let dir = certificate_dir();
+pub(crate) async fn handshake(
+    address: &str,
+    tcp: TcpStream,
+    dir: &Path,
+) -> Result<TlsStream<TcpStream>> {
     let servers = trust::Servers::InFiles(vec![dir.join("ca.pem")]);
     let config = trust::client(
         &servers,

@@ -5,24 +5,36 @@ use std::fmt;
 /// The kind of an error, with the HTTP status code that the API gives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// 304
-    NotModified,
-    /// 400
-    InvalidParameter,
-    /// 401
-    Unauthorized,
-    /// 403
-    Forbidden,
-    /// 404
-    NotFound,
-    /// 409
-    Conflict,
-    /// 500
-    System,
-    /// 501
-    NotImplemented,
-    /// 503
-    Unavailable,
+    NotModified = 304,
+    InvalidParameter = 400,
+    Unauthorized = 401,
+    Forbidden = 403,
+    NotFound = 404,
+    Conflict = 409,
+    System = 500,
+    NotImplemented = 501,
+    Unavailable = 503,
+}
+
+impl ErrorKind {
+    /// Returns the kind that another daemon's status code stands for.
+    pub fn of_status(code: u16) -> Self {
+        use ErrorKind::*;
+        let kinds = [
+            NotModified,
+            InvalidParameter,
+            Unauthorized,
+            Forbidden,
+            NotFound,
+            Conflict,
+            NotImplemented,
+            Unavailable,
+        ];
+        kinds
+            .into_iter()
+            .find(|kind| *kind as u16 == code)
+            .unwrap_or(System)
+    }
 }
 
 /// An error that a user of the API reads. The message is lower case, without a full stop, and names the object.

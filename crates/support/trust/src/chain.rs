@@ -9,10 +9,15 @@ use x509_parser::prelude::{
 use crate::name_constraints;
 use crate::refusal::{Refusal, quoted};
 use crate::signature::is_signed_by;
-use crate::web_pki::{self, Purpose};
 
 /// Bounds the time and the depth of a search through the certificates that a stranger has sent.
 const MAX_SIGNATURES: usize = 32;
+
+#[derive(Clone, Copy)]
+pub enum Purpose {
+    Client,
+    Server,
+}
 
 /// Checks everything but the peer's name, and that the peer has the key.
 pub fn verify(
@@ -87,12 +92,8 @@ impl Search<'_> {
             let mut result = check_signature(child, issuer)
                 .and_then(|()| self.check(issuer))
                 .and_then(|()| check_authority(issuer, is_root, &chain));
-            if result.is_ok() {
-                result = if is_root {
-                    self.ask_webpki(&chain, issuer)
-                } else {
-                    self.find_root(issuer, &chain, signatures)
-                };
+            if result.is_ok() && !is_root {
+                result = self.find_root(issuer, &chain, signatures);
             }
             let Err(refusal) = result else {
                 return Ok(());
@@ -101,30 +102,6 @@ impl Search<'_> {
         }
         let unknown = format!("is signed by the unknown CA {}", quoted(child.issuer()));
         Err(first_refusal.unwrap_or_else(|| Refusal::of(child, unknown)))
-    }
-
-    fn ask_webpki(
-        &self,
-        chain: &[&X509Certificate<'_>],
-        root: &X509Certificate<'_>,
-    ) -> Result<(), Refusal> {
-        // After a key rollover, webpki takes the root for the intermediate of the same name, and its
-        // error about that signature hides whether it can judge the chain.
-        if chain[1..]
-            .iter()
-            .any(|ca| ca.subject().as_raw() == root.subject().as_raw())
-        {
-            return Ok(());
-        }
-        let mut all = Vec::from_iter(chain.iter().map(|certificate| certificate.as_raw().into()));
-        all.push(root.as_raw().into());
-        match web_pki::objection(&all, self.purpose, self.now) {
-            Some(error) => Err(Refusal::of(
-                root,
-                format!("has an invalid chain below it: {error}"),
-            )),
-            None => Ok(()),
-        }
     }
 
     /// Checks the rules for every certificate of a chain, the root included.

@@ -8,9 +8,9 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use crate::chain;
+use crate::chain::Purpose;
 use crate::refusal::Refusal;
 use crate::signature::is_valid;
-use crate::web_pki::Purpose;
 
 const NO_PROOF: &str = "came without a valid signature of its key: the client has another key, \
                         or an RSA key below 2048 bits";

@@ -8,8 +8,7 @@
 //! * a certificate of X.509 version 1, as `openssl x509 -req` writes it;
 //! * a certificate with the extended key usage "any".
 //!
-//! `chain` has Go's rules. `docs/security.md` lists where they are stricter here. Except for such
-//! kinds, `rustls-webpki` has to accept each chain as well (`web_pki`).
+//! `chain` has Go's rules. `docs/security.md` lists where they are stricter here.
 
 #![forbid(unsafe_code)]
 
@@ -20,7 +19,6 @@ mod name_constraints;
 mod refusal;
 mod servers;
 mod signature;
-mod web_pki;
 
 use std::path::Path;
 use std::sync::Arc;

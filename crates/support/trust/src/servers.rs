@@ -12,8 +12,8 @@ use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use x509_parser::parse_x509_certificate;
 
 use crate::chain;
+use crate::chain::Purpose;
 use crate::files::{certificates, in_file};
-use crate::web_pki::Purpose;
 
 /// The servers that a client trusts.
 #[derive(Clone, Debug)]

@@ -15,6 +15,8 @@
 //! |---|---|
 //! | `node`, `membership` | [`Cluster`], and how this node starts, joins and leaves a swarm |
 //! | `api`, `convert` | the swarm part of the Engine API: requests to the managers, and their objects as Docker's JSON |
+//! | `discovery` | forms a swarm through a key-value store |
+//! | `remote` | a manager's requests to the nodes' engines, the index of what they hold, and moves of new volumes |
 //! | `tasks` | runs the tasks that the managers assign to this node |
 //! | `images` | carries images that no registry has from managers to nodes |
 //! | `control_plane` | lets the managers create networks and allocate addresses for this host's containers |
@@ -41,6 +43,7 @@ mod api;
 mod config;
 mod control_plane;
 mod convert;
+pub mod discovery;
 mod encryption;
 mod errors;
 mod images;
@@ -49,6 +52,7 @@ mod membership;
 mod node;
 mod peer_exchange;
 mod plugins;
+pub mod remote;
 mod tasks;
 
 pub use addresses::source_address;

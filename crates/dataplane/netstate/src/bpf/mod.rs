@@ -3,6 +3,7 @@
 //! * `balance`: load balancing in sockets
 //! * `connected_udp`: moves connected UDP sockets off backends that are gone
 //! * `connections`: fills and sweeps the policy filter's conntrack
+//! * `device_filter`: loads the engine's filter of a container's devices
 //! * `fast_path`: packets between hosts, past bridge and VXLAN device
 //! * `policy_filter`: which packets a container sends and receives
 //! * `policy_names`: the addresses that rules about DNS names allow
@@ -20,6 +21,7 @@ mod connected_udp;
 mod connections;
 #[cfg(test)]
 mod crafted_packets;
+pub mod device_filter;
 mod fast_path;
 mod link;
 #[cfg(test)]

@@ -13,15 +13,14 @@ use engine_types::container::{Config, CreateRequest, CreateResponse};
 use engine_types::{Error, ErrorKind, Result, id};
 use placement::inventory::{Container, Inventory, Labels, Question};
 use placement::{Needs, Survey, Usage, choose, compose};
+use swarm_node::remote::{inventory_target, move_new_volume, post_json, read_json};
 
-use super::messages::post_json;
-use super::{index, volumes};
+use super::listing;
 use crate::backend::Api;
 use crate::body::Json;
 use crate::params::Params;
-use crate::remote::{Nodes, read_json};
+use crate::remote::Nodes;
 use crate::reply::{Reply, created};
-use crate::routes::inventory;
 use crate::routing::post;
 
 const MAX_COMPOSE_FILES: usize = 16;
@@ -35,7 +34,7 @@ pub fn routes() -> Router<Api> {
 pub async fn reserved(api: &Api, nodes: &Nodes) -> Result<BTreeMap<String, (i64, i64)>> {
     let cluster = &api.backend.cluster;
     let answers = nodes
-        .ask_all::<Inventory>(&inventory::target(&Question::default())?)
+        .ask_all::<Inventory>(&inventory_target(&Question::default())?)
         .await?;
     let mut planner = cluster.planner(Usage::default())?;
     for (node, inventory) in &answers.found {
@@ -107,7 +106,7 @@ async fn create(
     })
     .await?;
     for (from, volume) in choice.moves {
-        volumes::move_new(&nodes, &volume, &from, &choice.node.id).await?;
+        move_new_volume(&nodes, &volume, &from, &choice.node.id).await?;
     }
     if choice.lacks_image {
         cluster
@@ -124,7 +123,7 @@ async fn create(
         read_json(nodes.send(&choice.node.id, &target, request).await?).await?;
     let warnings = response.warnings.get_or_insert_default();
     warnings.extend(choice.warnings);
-    warnings.extend(index::note_change(&api, &choice.node).await.0);
+    warnings.extend(listing::note_change(&api, &choice.node).await.0);
     created(&response)
 }
 

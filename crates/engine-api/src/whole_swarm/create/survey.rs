@@ -7,11 +7,11 @@ use axum::http::Method;
 use engine_types::Result;
 use placement::inventory::{Container, Question};
 use placement::{Choice, Survey};
+use swarm_node::remote::{Answers, LONG_WAIT, inventory_target};
 
 use crate::backend::Api;
-use crate::remote::{Answers, Nodes};
+use crate::remote::Nodes;
 use crate::routes::inventory;
-use crate::whole_swarm::find::LONG_WAIT;
 
 /// How long a creation is remembered after its end. No survey takes as long.
 const REMEMBERED: Duration = Duration::from_secs(30);
@@ -46,7 +46,7 @@ pub async fn claim(
     let began = Instant::now();
     let all = api.backend.cluster.engines()?;
     let Answers { found, failed } = nodes
-        .ask_each(LONG_WAIT, all, Method::GET, &inventory::target(question)?)
+        .ask_each(LONG_WAIT, all, Method::GET, &inventory_target(question)?)
         .await;
     let mut survey = Survey { own, found, failed };
 

@@ -11,18 +11,6 @@ use crate::engine::Inner;
 use crate::model::record::Record;
 use crate::state::container::Container;
 
-/// The names that a stopped container has had on a network, which Docker goes on showing.
-fn former_names(id: &str, record: &Record, aliases: &[String]) -> Vec<String> {
-    let mut names = vec![record.name.clone()];
-    let others = [engine_types::id::short(id), &record.config.hostname];
-    for name in aliases.iter().map(String::as_str).chain(others) {
-        if !name.is_empty() && !names.iter().any(|known| known == name) {
-            names.push(name.to_owned());
-        }
-    }
-    names
-}
-
 impl Inner {
     /// `NetworkSettings.Networks`: the allocated settings while the container runs, otherwise the requested ones.
     pub fn endpoints(
@@ -48,7 +36,9 @@ impl Inner {
             }
             if !record.state.started_at.is_zero() && !cnm::model::is_predefined(&name) {
                 let aliases = request.settings.aliases.as_deref().unwrap_or_default();
-                request.settings.dns_names = Some(former_names(&container.id, record, aliases));
+                let hostname = &record.config.hostname;
+                let names = cnm::container_names(&record.name, aliases, &container.id, hostname);
+                request.settings.dns_names = Some(names);
             }
             endpoints.entry(name).or_insert(request.settings);
         }

@@ -5,10 +5,10 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 
+use netstate::{Instruction, attach_device_filter};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -29,24 +29,14 @@ const STANDARD: [(i32, Option<i32>); 9] = [
 ];
 const CONSOLE: (i32, i32) = (5, 1);
 
-const PROG_LOAD: i32 = 5;
-const PROG_ATTACH: i32 = 8;
-const DEVICE_PROGRAM: u32 = 15;
-const DEVICE_HOOK: u32 = 6;
-const ALLOW_MULTI: u32 = 2;
-
 /// Operations of eBPF.
 const LOAD: u8 = 0x61;
 const AND: u8 = 0x54;
 const SKIP_UNLESS: u8 = 0x55;
 const SET: u8 = 0xb7;
 const EXIT: u8 = 0x95;
-/// The instruction writes register 0, and reads register 1, which points to the request.
-const FROM_REQUEST: u8 = if cfg!(target_endian = "little") {
-    0x10
-} else {
-    0x01
-};
+/// The register that points to the request.
+const FROM_REQUEST: u8 = 1;
 
 /// A rule of the OCI specification. A missing or negative number stands for all.
 #[derive(Default, Deserialize)]
@@ -101,10 +91,6 @@ impl Rule {
     }
 }
 
-/// An operation, its registers, an offset and a constant.
-#[repr(C)]
-struct Instruction(u8, u8, i16, i32);
-
 /// Applies the rules of a container's configuration to its cgroup, before its process starts.
 pub(crate) fn attach(group: &str, bundle: &Path, pid: i32) -> io::Result<()> {
     // In a user namespace, containers cannot create device files, and the daemon cannot load a filter.
@@ -127,16 +113,8 @@ pub(crate) fn attach(group: &str, bundle: &Path, pid: i32) -> io::Result<()> {
     }
     rules.extend(STANDARD.map(|(major, minor)| Rule::for_characters(major, minor)));
     rules.extend(mounted_by_hooks(&spec, &format!("/proc/{pid}"))?);
-    let program = load(&compile(&rules))?;
     let group = File::open(format!("/sys/fs/cgroup{group}"))?;
-    let request = [
-        group.as_raw_fd() as u32,
-        program.as_raw_fd() as u32,
-        DEVICE_HOOK,
-        ALLOW_MULTI,
-    ];
-    // SAFETY: the request has no pointers.
-    unsafe { bpf(PROG_ATTACH, &request) }.map(drop)
+    attach_device_filter(&group.into(), &compile(&rules))
 }
 
 /// Allows the character devices that a hook has mounted. NVIDIA's hook adds them to the filters
@@ -198,33 +176,4 @@ fn compile(rules: &[Rule]) -> Vec<Instruction> {
     }
     program.extend(answer(0));
     program
-}
-
-fn load(program: &[Instruction]) -> io::Result<OwnedFd> {
-    #[repr(C)]
-    struct Request {
-        kind: u32,
-        length: u32,
-        instructions: u64,
-        license: u64,
-    }
-    let request = Request {
-        kind: DEVICE_PROGRAM,
-        length: program.len() as u32,
-        instructions: program.as_ptr() as u64,
-        license: c"".as_ptr() as u64,
-    };
-    // SAFETY: the kernel only reads what the request points to, and returns a new descriptor.
-    unsafe { bpf(PROG_LOAD, &request).map(|fd| OwnedFd::from_raw_fd(fd)) }
-}
-
-/// # Safety
-///
-/// The request must be the beginning of the command's `bpf_attr`, with valid pointers.
-unsafe fn bpf<T>(command: i32, request: &T) -> io::Result<i32> {
-    // SAFETY: see above.
-    match unsafe { libc::syscall(libc::SYS_bpf, command, request, size_of::<T>()) } {
-        -1 => Err(io::Error::last_os_error()),
-        result => Ok(result as i32),
-    }
 }

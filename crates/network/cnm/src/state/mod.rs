@@ -11,7 +11,7 @@ mod ingress_ports;
 mod legacy_links;
 mod lookup;
 mod name_rules;
-mod names;
+pub(crate) mod names;
 mod networks;
 mod peers;
 mod policies;

@@ -18,11 +18,19 @@ pub(crate) fn dns_names(spec: &SandboxSpec, aliases: Option<&[String]>) -> Vec<S
     if spec.role == Role::Host {
         return vec![spec.hostname.clone()];
     }
-    let short = id::short(&spec.container_id);
-    let aliases = aliases.unwrap_or_default().iter().map(String::as_str);
-    let all = std::iter::once(spec.name()).chain(aliases);
+    container_names(
+        spec.name(),
+        aliases.unwrap_or_default(),
+        &spec.container_id,
+        &spec.hostname,
+    )
+}
+
+/// Returns a container's `DNSNames`, in Docker's order.
+pub fn container_names(name: &str, aliases: &[String], id: &str, hostname: &str) -> Vec<String> {
+    let all = std::iter::once(name).chain(aliases.iter().map(String::as_str));
     let mut names: Vec<String> = Vec::new();
-    for name in all.chain([short, spec.hostname.as_str()]) {
+    for name in all.chain([id::short(id), hostname]) {
         if !name.is_empty() && !names.iter().any(|n| n == name) {
             names.push(name.to_owned());
         }

@@ -83,7 +83,7 @@ pub fn command() -> Command {
 
 pub fn run(matches: &ArgMatches) -> Result<()> {
     let site = Site {
-        daemon: host(matches),
+        daemon: host(matches)?,
         token: engine_types::id::random()?.split_off(32),
     };
     let port = matches.get_one("port").copied().unwrap_or_default();

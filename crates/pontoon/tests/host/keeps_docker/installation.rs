@@ -162,3 +162,32 @@ fn a_host_of_a_mesh_does_not_migrate() {
     );
     assert_clean(lab, &[&m1]);
 }
+
+#[lab::test(full, busy)]
+fn mesh_upgrade_finds_all_hosts_and_loses_no_packet() {
+    let Some(lab) = lab(2) else { return };
+    let [h1, h2] = lab.hosts();
+    let [m1, m2] = super::mesh([&h1, &h2]);
+    h1.ok(&server("client", "--network net"));
+    h2.ok(&server("db", "--network net"));
+    let monitor = super::pings(&m1, "client", &super::address(&h2, "db"));
+    m1.ok("cp /usr/sbin/pontoon /newer && echo >>/newer");
+    super::assert_refused(&m2, "pontoon mesh upgrade", "name the hosts as arguments");
+    // The logins are kept in the user's home.
+    m1.ok(&format!(
+        "HOME=/root pontoon mesh add {} {}",
+        h1.addr, h2.addr
+    ));
+    m1.ok("HOME=/root /newer mesh upgrade");
+    let size = m1.ok("stat -c %s /newer");
+    for machine in [&m1, &m2] {
+        let running = "stat -Lc %s /proc/$(systemctl show -P MainPID pontoon-mesh)/exe";
+        assert_eq!(machine.ok(running), size);
+    }
+    assert_eq!(
+        m1.ok("HOME=/root /newer mesh upgrade | grep -c 'has this program already'"),
+        "2"
+    );
+    assert_eq!(monitor.lost(), [""; 0]);
+    assert_clean(lab, &[&m1, &m2]);
+}

@@ -26,7 +26,7 @@ impl Cluster {
         })
     }
 
-    pub fn outdated_in_index(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    pub(crate) fn outdated_in_index(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.node
             .outdated_in_index
             .lock()
@@ -35,7 +35,7 @@ impl Cluster {
 
     /// Stores what a node holds. It reads the record before it awaits `holdings`, and fails
     /// if another has been stored since. So an older listing never replaces a newer one.
-    pub async fn update_index(
+    pub(crate) async fn update_index(
         &self,
         node_id: &str,
         holdings: impl Future<Output = Result<Holdings>>,

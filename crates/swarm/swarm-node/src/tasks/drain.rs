@@ -3,10 +3,10 @@
 //! Pontoon nodes confirm that they no longer send connections to the task. Once all have, and no client is connected, the
 //! process is stopped. Docker's nodes confirm nothing and get a fixed delay. (Docker itself always waits 2 s.)
 
-use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use netstate::{Clients, run_in_netns, tcp_clients};
 use peer_gossip::Withdrawal;
 
 use crate::peer_exchange::GossipSlot;
@@ -49,27 +49,13 @@ impl Draining {
     }
 
     async fn clients(&self) -> Clients {
-        let pid = self.pid;
-        let look = move || {
-            let tables =
-                ["tcp", "tcp6"].map(|table| File::open(format!("/proc/{pid}/net/{table}")));
-            tables
-                .into_iter()
-                .flatten()
-                .map(|table| clients(BufReader::new(table)))
-                .max()
-        };
-        let found = tokio::task::spawn_blocking(look).await;
-        found.ok().flatten().unwrap_or(Clients::None)
+        let netns = PathBuf::from(format!("/proc/{}/ns/net", self.pid));
+        match tokio::task::spawn_blocking(move || run_in_netns(&netns, tcp_clients)).await {
+            Ok(Ok(found)) => found.unwrap_or(Clients::Connected),
+            // The process has ended.
+            _ => Clients::None,
+        }
     }
-}
-
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Clients {
-    None,
-    Connected,
-    /// A client has not acknowledged all that the task has sent. If that was lost, only the task can repeat it.
-    InFlight,
 }
 
 #[derive(Debug, PartialEq)]
@@ -93,35 +79,6 @@ fn decide(waited: Duration, withdrawal: Withdrawal, found_by_dns: bool) -> Decis
     } else {
         Decision::Wait
     }
-}
-
-/// Finds the connections to listening ports in a socket table (`/proc/PID/net/tcp`). The kernel lists listeners first.
-fn clients(table: impl BufRead) -> Clients {
-    const LISTEN: &str = "0A";
-    const SYN_RECV: &str = "03";
-    /// Also ESTABLISHED, FIN_WAIT1, CLOSE_WAIT, LAST_ACK and CLOSING: a request or its answer may still be on the way.
-    const CONNECTED: [&str; 6] = [SYN_RECV, "01", "04", "08", "09", "0B"];
-    let mut listening = std::collections::BTreeSet::new();
-    let mut found = Clients::None;
-    for line in table.lines().map_while(Result::ok) {
-        let mut words = line.split_whitespace().skip(1);
-        let (Some(local), Some(state), Some(queues)) = (words.next(), words.nth(1), words.next())
-        else {
-            continue;
-        };
-        let Some((_, port)) = local.rsplit_once(':') else {
-            continue;
-        };
-        if state == LISTEN {
-            listening.insert(port.to_owned());
-        } else if CONNECTED.contains(&state) && listening.contains(port) {
-            if state == SYN_RECV || !queues.starts_with("00000000:") {
-                return Clients::InFlight;
-            }
-            found = Clients::Connected;
-        }
-    }
-    found
 }
 
 #[cfg(test)]
@@ -153,31 +110,5 @@ mod tests {
         // A Pontoon node that does not confirm: a longer wait, but not for ever.
         assert_eq!(at(1999, withdrawal(false, 1, 0), false), Decision::Wait);
         assert_eq!(at(2000, withdrawal(true, 1, 1), false), Decision::Stop);
-    }
-
-    #[test]
-    fn clients_are_connections_to_a_listening_port() {
-        let head = "  sl  local_address rem_address   st tx_queue rx_queue tr\n";
-        let listener = "   0: 00000000:0050 00000000:0000 0A 00000000:00000000 00:00000000\n";
-        let line = |port: &str, state: &str| {
-            format!("   1: 0500000A:{port} 0600000A:D2F0 {state} 00000000:00000000 00:00000000\n")
-        };
-        let of = |rest: &str| clients(format!("{head}{listener}{rest}").as_bytes());
-        assert_eq!(of(""), Clients::None);
-        assert_eq!(of(&line("0050", "01")), Clients::Connected);
-        assert_eq!(of(&line("0050", "08")), Clients::Connected, "half closed");
-        assert_eq!(of(&line("0050", "03")), Clients::InFlight, "SYN_RECV");
-        let closing = line("0050", "0B").replace("00000000:", "0000001C:");
-        assert_eq!(of(&(line("0050", "01") + &closing)), Clients::InFlight);
-        assert_eq!(of(&line("0050", "06")), Clients::None, "TIME_WAIT");
-        assert_eq!(
-            of(&line("C350", "01")),
-            Clients::None,
-            "the task is the client"
-        );
-        assert_eq!(
-            clients(&b"\xff\xfe: no table\n\n 1: 2\n"[..]),
-            Clients::None
-        );
     }
 }

@@ -6,13 +6,21 @@ use anyhow::{Context as _, Result, ensure};
 use engine_types::swarm::{InitRequest, JoinRequest};
 use kv::{Expected, Store};
 use serde::{Deserialize, Serialize};
-use swarm_node::Cluster;
 
-use crate::settings::Discovery;
+use crate::node::Cluster;
 
 const KEY: &str = "pontoon/discovery";
 const LISTEN: &str = "0.0.0.0:2377";
 const PERIOD: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Discovery {
+    pub location: kv::Location,
+    pub options: kv::Options,
+    /// An address or an interface. Empty if the swarm is to choose.
+    pub advertise: String,
+    pub is_master: bool,
+}
 
 #[derive(PartialEq, Serialize, Deserialize)]
 struct Invitation {

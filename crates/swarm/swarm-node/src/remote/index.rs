@@ -10,16 +10,13 @@ use engine_types::system::Event;
 use engine_types::volume::ListResponse;
 use engine_types::{Error, ErrorKind, Filters, Result, from_reply};
 use futures_util::StreamExt as _;
+use placement::NodeEngine;
 use placement::index::Holdings;
-use swarm_node::{Cluster, NodeEngine};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::find::LONG_WAIT;
-use super::listing::Warnings;
+use super::client::{LONG_WAIT, NodeClient};
 use super::messages::{filters_parameter, lines};
-use crate::backend::Api;
-use crate::remote::Nodes;
 
 const ATTEMPTS: usize = 5;
 /// The least time between two listings of a busy node, and between two searches for new nodes.
@@ -29,15 +26,15 @@ const PERIOD: Duration = Duration::from_secs(60);
 const EVENTS_AT_ONCE: usize = 1024;
 
 /// Follows all nodes whenever this one is a manager. Never returns.
-pub async fn keep_index(cluster: Cluster) {
+pub async fn keep_index(nodes: NodeClient) {
     let mut followers = BTreeMap::<String, JoinHandle<_>>::new();
     loop {
         followers.retain(|_, follower| !follower.is_finished());
-        for node in cluster.engines().unwrap_or_default() {
+        for node in nodes.cluster.engines().unwrap_or_default() {
             if node.problem.is_none() {
                 followers
                     .entry(node.id.clone())
-                    .or_insert_with(|| boxed::spawn(follow(cluster.clone(), node)));
+                    .or_insert_with(|| boxed::spawn(follow(nodes.clone(), node)));
             }
         }
         sleep(PAUSE).await;
@@ -45,9 +42,8 @@ pub async fn keep_index(cluster: Cluster) {
 }
 
 /// Ends with the connection to the node.
-async fn follow(cluster: Cluster, node: NodeEngine) {
+async fn follow(nodes: NodeClient, node: NodeEngine) {
     let filters = filter("event", &["create", "destroy", "rename"]);
-    let nodes = Nodes::of_manager(&cluster);
     let Ok(response) = nodes
         .send(&node.id, &format!("/events?{filters}"), Request::default())
         .await
@@ -64,7 +60,7 @@ async fn follow(cluster: Cluster, node: NodeEngine) {
     let mut changes = pin!(changes.ready_chunks(EVENTS_AT_ONCE));
     loop {
         let mut period = PERIOD;
-        if let Err(error) = update(&cluster, &node).await {
+        if let Err(error) = update(&nodes, &node).await {
             tracing::debug!(node = node.name, %error, "cannot update the index");
             period = LONG_WAIT;
         }
@@ -75,26 +71,25 @@ async fn follow(cluster: Cluster, node: NodeEngine) {
     }
 }
 
-/// Records what a client has just made on a node. Without a quorum that fails, and the client's request still succeeds.
-pub async fn note_change(api: &Api, node: &NodeEngine) -> Warnings {
-    let cluster = &api.backend.cluster;
-    let Err(error) = update(cluster, node).await else {
-        return Warnings::default();
-    };
-    cluster.outdated_in_index().insert(node.id.clone());
-    Warnings(vec![format!(
-        "the managers have not yet recorded what node {} holds: {error}",
-        node.name
-    )])
+/// Records what a client has just made on a node. Without a quorum that fails.
+pub async fn note_change(nodes: &NodeClient, node: &NodeEngine) -> Result<()> {
+    update(nodes, node).await.map_err(|error| {
+        nodes.cluster.outdated_in_index().insert(node.id.clone());
+        error.context(format!(
+            "the managers have not yet recorded what node {} holds",
+            node.name
+        ))
+    })
 }
 
-async fn update(cluster: &Cluster, node: &NodeEngine) -> Result<()> {
+async fn update(nodes: &NodeClient, node: &NodeEngine) -> Result<()> {
     let attempts = async {
         // Another request or manager may write the same record first.
         let mut attempts = 1;
         loop {
-            match cluster
-                .update_index(&node.id, holdings(cluster, node))
+            match nodes
+                .cluster
+                .update_index(&node.id, holdings(nodes, node))
                 .await
             {
                 Err(error) if error.kind != ErrorKind::Unavailable && attempts < ATTEMPTS => {
@@ -109,8 +104,7 @@ async fn update(cluster: &Cluster, node: &NodeEngine) -> Result<()> {
         .map_err(|_| Error::unavailable("the node or the leader does not answer"))?
 }
 
-async fn holdings(cluster: &Cluster, node: &NodeEngine) -> Result<Holdings> {
-    let nodes = Nodes::of_manager(cluster);
+async fn holdings(nodes: &NodeClient, node: &NodeEngine) -> Result<Holdings> {
     let local_networks = format!("/networks?{}", filter("scope", &["local"]));
     let (containers, listed, networks) = tokio::try_join!(
         nodes.ask(&node.id, Method::GET, "/containers/json?all=1"),
