@@ -211,8 +211,12 @@ pub(crate) fn record_exit(record: &mut Record, end: &End, restart: bool) {
     // File times are as coarse as the kernel's clock tick: that of a short run may lie before its start.
     let started = state.started_at.0.parse::<jiff::Timestamp>();
     let earliest = started.and_then(|time| time.checked_add(jiff::SignedDuration::from_micros(1)));
-    let earliest = earliest.map(|time| Time(time.to_string()));
-    state.finished_at = end.finished.clone().max(earliest.unwrap_or_default());
+    state.finished_at = end.finished.clone();
+    if let (Ok(earliest), Ok(finished)) = (earliest, end.finished.0.parse::<jiff::Timestamp>())
+        && finished < earliest
+    {
+        state.finished_at = Time(earliest.to_string());
+    }
     if let Some(health) = &mut state.health {
         health.status = "unhealthy".to_owned();
     }
