@@ -50,10 +50,13 @@ impl Draining {
 
     async fn clients(&self) -> Clients {
         let netns = PathBuf::from(format!("/proc/{}/ns/net", self.pid));
-        match tokio::task::spawn_blocking(move || run_in_netns(&netns, tcp_clients)).await {
-            Ok(Ok(found)) => found.unwrap_or(Clients::Connected),
+        if !netns.exists() {
             // The process has ended.
-            _ => Clients::None,
+            return Clients::None;
+        }
+        match tokio::task::spawn_blocking(move || run_in_netns(&netns, tcp_clients)).await {
+            Ok(Ok(Ok(found))) => found,
+            _ => Clients::Connected,
         }
     }
 }
