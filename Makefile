@@ -32,7 +32,7 @@ help:
 	@echo "make build     the optimised program, as target/release/pontoon"
 	@echo "make check     formatting, clippy and the tests that need no kernel or server"
 	@echo "make test-area AREA=…  one test program in all tiers: kernel, or a folder of crates/pontoon/tests"
-	@echo "make long-test the longest end-to-end tests: large swarms with Docker, and failures of pontoon node add"
+	@echo "make long-test the longest end-to-end tests: large swarms with Docker, failures of pontoon node add, the README on fresh servers"
 	@echo "make dockerd-test  the end-to-end tests against Docker's own daemon"
 	@echo "make mixed-test    the tests of swarms with Docker's nodes, against Debian unstable's dockerd"
 	@echo "make slow-links-test  the tests of managers, gossip and updates over links with delay, loss and reordering"

@@ -1,7 +1,7 @@
 //! Requests to Docker's API, and its events.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use encodings::percent;
@@ -10,8 +10,7 @@ use engine_types::network::EndpointSettings;
 use engine_types::{Error, Result};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
-use tokio::net::UnixStream;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, Lines};
 
 use crate::container::Container;
 
@@ -19,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
 pub struct Docker {
-    socket: PathBuf,
+    host: String,
 }
 
 /// Returns a container's own name. The others are those of legacy links.
@@ -107,13 +106,12 @@ pub fn stored_containers(process: &str) -> io::Result<Vec<Container>> {
 impl Docker {
     pub fn new(socket: &Path) -> Self {
         Self {
-            socket: socket.into(),
+            host: format!("unix://{}", socket.display()),
         }
     }
 
     async fn request(&self, method: &str, path: &str, body: String) -> Result<Vec<u8>> {
-        let host = format!("unix://{}", self.socket.display());
-        let answer = api_client::ask_with_json(&host, method, path, body, TIMEOUT).await;
+        let answer = api_client::ask_with_json(&self.host, method, path, body, TIMEOUT).await;
         answer.map_err(|error| {
             if error.is::<api_client::NotFound>() {
                 return Error::not_found(error);
@@ -147,20 +145,12 @@ impl Docker {
         optional(self.get(&format!("/containers/{container}/json")).await)
     }
 
-    /// Returns once dockerd has started. The rest of the response's head comes first, and then one event in each line.
-    pub async fn events(&self, actions: &[&str]) -> io::Result<Lines<BufReader<UnixStream>>> {
-        let mut stream = UnixStream::connect(&self.socket).await?;
-        // Docker answers a moment before it subscribes. In HTTP/1.0 the body has no chunks.
+    /// Returns once dockerd has started. Each line is an event.
+    pub async fn events(&self, actions: &[&str]) -> Result<Lines<impl AsyncBufRead + use<>>> {
+        // Docker answers a moment before it subscribes.
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let request = format!(
-            "GET /events?since={now}&{} HTTP/1.0\r\n\r\n",
-            filter("event", actions)
-        );
-        stream.write_all(request.as_bytes()).await?;
-        let mut lines = BufReader::new(stream).lines();
-        match lines.next_line().await? {
-            Some(status) if status.contains(" 200 ") => Ok(lines),
-            status => Err(io::Error::other(format!("its answer is {status:?}"))),
-        }
+        let path = format!("/events?since={now}&{}", filter("event", actions));
+        let events = api_client::follow(&self.host, &path).await;
+        Ok(events.map_err(Error::unavailable)?.lines())
     }
 }

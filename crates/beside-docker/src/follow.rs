@@ -109,7 +109,7 @@ impl Driver {
         }
     }
 
-    async fn follow_events(&self) -> std::io::Result<()> {
+    async fn follow_events(&self) -> engine_types::Result<()> {
         let mut lines = self.jobs.docker.events(&ACTIONS).await?;
         info!("Docker answers");
         self.feed(Input::DockerAnswers(true));

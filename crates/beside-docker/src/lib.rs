@@ -37,6 +37,7 @@ mod names;
 mod records;
 
 pub use commands::Findings;
+pub use docker::name_of;
 pub use driver::{Config, Driver};
 pub use leave::Departure;
 pub use records::NAME;

@@ -10,16 +10,22 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::host::{self, Journal, Manual, OWN_PROGRAM, Step, beside_docker, packages};
+use crate::host::{
+    self, Journal, Manual, MeshSettings, OWN_PROGRAM, Step, beside_docker, engine_in_mesh, packages,
+};
 use crate::ports;
-use crate::protocol::{ApiCall, Installed, Reply, Request, get, release};
+use crate::protocol::{ApiCall, Installed, Membership, Reply, Request, ask, get, release};
 use crate::run::{call, is_installed};
 
 struct Agent {
     manual: Manual,
+    mesh_settings: fn() -> Result<MeshSettings>,
     journal: Journal,
+    /// The engine's former settings, and their change.
+    mesh_change: Option<(MeshSettings, Journal)>,
     has_joined: bool,
-    is_new_in_mesh: bool,
+    has_added_service: bool,
+    is_mesh_for_engine: bool,
     /// This agent has started a daemon that had no containers and volumes.
     was_empty: bool,
     /// There may be changes, and nobody has said yet that they stay.
@@ -28,12 +34,15 @@ struct Agent {
 }
 
 /// Returns when standard input ends.
-pub async fn serve(manual: Manual) -> Result<()> {
+pub async fn serve(manual: Manual, mesh_settings: fn() -> Result<MeshSettings>) -> Result<()> {
     let mut agent = Agent {
         manual,
+        mesh_settings,
         journal: Journal::new(progress),
+        mesh_change: None,
         has_joined: false,
-        is_new_in_mesh: false,
+        has_added_service: false,
+        is_mesh_for_engine: false,
         was_empty: false,
         is_pending: false,
         lock: None,
@@ -101,12 +110,13 @@ fn progress(text: String) {
     send(&Reply::Progress(text));
 }
 
-async fn ask(call: ApiCall) -> Result<Value> {
-    call.send(&api_client::local_daemon()).await
-}
-
 async fn info() -> Result<Info> {
     get(&api_client::local_daemon(), "/info").await
+}
+
+/// Whether the host's engine is Pontoon's.
+fn has_engine() -> bool {
+    host::has_unit() && !host::has_docker() && !beside_docker::is_installed()
 }
 
 impl Agent {
@@ -125,26 +135,37 @@ impl Agent {
                 self.has_joined = true;
                 ask(call).await?;
             }
-            Request::CheckDocker => {
-                self.lock()?;
-                let membership = beside_docker::check().await?;
-                check(|name| name == "kernel").await?;
-                return Ok(json!(membership));
+            Request::CheckMesh { may_install } => {
+                return Ok(json!(self.check_mesh(may_install).await?));
             }
-            Request::JoinMesh(membership) => {
-                self.is_new_in_mesh = !beside_docker::is_installed();
-                self.is_pending = self.is_new_in_mesh;
-                beside_docker::install(&membership, progress)?;
+            Request::InstallForMesh if self.is_mesh_for_engine && !has_engine() => {
+                self.install().await?
             }
+            Request::InstallForMesh => {}
+            Request::JoinMesh(membership) => self.join_mesh(&membership)?,
+            // An engine joins as a new host by itself.
+            Request::CheckAdmission if has_engine() => {}
             Request::CheckAdmission => return Ok(json!(host::admission::check().await?)),
             Request::AdmitToMesh(containers) => {
                 host::admission::admit(&containers, progress).await?
             }
             Request::StartContainer(name) => host::admission::start(&name).await?,
+            Request::CheckLeaving if has_engine() => {
+                engine_in_mesh::check_leaving(&(self.mesh_settings)()?, false).await?;
+            }
             Request::CheckLeaving => beside_docker::check_removal(false).await?,
             Request::LeaveMesh { force } => {
                 self.lock()?;
-                beside_docker::remove(force, progress).await?;
+                if has_engine() {
+                    engine_in_mesh::leave(&(self.mesh_settings)()?, force, progress).await?;
+                    progress(
+                        "it is in no mesh now. The engine stays: pontoon install --undo removes it"
+                            .into(),
+                    );
+                } else {
+                    beside_docker::remove(force, progress).await?;
+                    progress("it runs plain Docker again".into());
+                }
             }
             Request::Keep => self.is_pending = false,
             Request::Undo => self.undo().await?,
@@ -213,8 +234,46 @@ impl Agent {
         check(|name| name == "programs").await
     }
 
+    async fn check_mesh(&mut self, may_install: bool) -> Result<Option<Membership>> {
+        self.lock()?;
+        let is_installed = has_engine();
+        self.is_mesh_for_engine = is_installed || (may_install && !host::has_docker());
+        let mut membership = None;
+        if is_installed {
+            membership = engine_in_mesh::check(&(self.mesh_settings)()?).await?;
+        } else if self.is_mesh_for_engine {
+            host::plan(&self.manual)?;
+            (self.mesh_settings)()?.check_is_new()?;
+        } else {
+            membership = beside_docker::check().await?;
+        }
+        check(|name| name == "kernel").await?;
+        Ok(membership)
+    }
+
+    fn join_mesh(&mut self, membership: &Membership) -> Result<()> {
+        if !self.is_mesh_for_engine {
+            self.has_added_service = !beside_docker::is_installed();
+            self.is_pending = self.has_added_service;
+            return beside_docker::install(membership, progress);
+        }
+        let settings = (self.mesh_settings)()?;
+        if !settings.hosts.is_empty() {
+            let hosts = settings.hosts.join(", ");
+            progress(format!(
+                "it is in the mesh already, and goes on connecting to {hosts}"
+            ));
+            return Ok(());
+        }
+        let steps = engine_in_mesh::plan_joining(&settings, membership)?;
+        self.is_pending = true;
+        let (_, journal) = self.mesh_change.insert((settings, Journal::new(progress)));
+        journal.apply(&steps)
+    }
+
     fn plan_removal(&self) -> Result<Vec<Step>> {
         if packages::own_format().is_some() {
+            packages::remove_own(true)?;
             return Ok(vec![Step::RemoveOwnPackage]);
         }
         host::plan_removal(&self.manual)
@@ -281,8 +340,11 @@ impl Agent {
 
     async fn undo(&mut self) -> Result<()> {
         self.is_pending = false;
-        if std::mem::take(&mut self.is_new_in_mesh) {
+        if std::mem::take(&mut self.has_added_service) {
             return beside_docker::remove(false, progress).await;
+        }
+        if let Some((settings, mut journal)) = self.mesh_change.take() {
+            engine_in_mesh::take_back(&settings, &mut journal, progress).await?;
         }
         if self.was_empty {
             check_unused().await.context("Pontoon stays on this host")?;

@@ -26,9 +26,14 @@ pub enum Request {
     Probe(Probe),
     /// A call that makes the host a node.
     JoinSwarm(ApiCall),
-    /// Checks that the host can join a mesh beside Docker. Answered by its [`Membership`], if it has one.
-    CheckDocker,
-    /// Installs or upgrades the service for that.
+    /// Checks that the host can join a mesh. Answered by its [`Membership`], if it has one.
+    CheckMesh {
+        /// A host without an engine is to get Pontoon's.
+        may_install: bool,
+    },
+    /// Installs the engine, if that check has chosen it.
+    InstallForMesh,
+    /// Installs or upgrades the service beside Docker, or changes the engine's settings.
     JoinMesh(Membership),
     /// Answered by a [`Returning`], if the host stays out of its mesh.
     CheckAdmission,
@@ -38,7 +43,7 @@ pub enum Request {
     StartContainer(String),
     /// Fails if the host could leave its mesh only by force.
     CheckLeaving,
-    /// Removes the service.
+    /// Removes that service, or those settings.
     LeaveMesh {
         force: bool,
     },
@@ -167,6 +172,11 @@ impl ApiCall {
         }
         Ok(serde_json::from_slice(&body)?)
     }
+}
+
+/// Sends a request to this host's daemon.
+pub async fn ask(call: ApiCall) -> Result<Value> {
+    call.send(&api_client::local_daemon()).await
 }
 
 /// Sends a GET request to the daemon at `host`, and decodes the reply.

@@ -34,6 +34,8 @@ pub struct Request {
     pub dropped_settings: BTreeMap<String, String>,
     /// The `--cgroup-parent` of dockerd.
     pub dockers_cgroup_parent: Option<String>,
+    /// The keys in dockerd's `daemon.json` that it does not know.
+    pub pontoons_keys: Vec<&'static str>,
     /// The host runs Pontoon's networks beside Docker.
     pub is_in_mesh: bool,
     /// The alias of Pontoon's own links.

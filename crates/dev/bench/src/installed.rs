@@ -58,7 +58,7 @@ pub fn add_crun(host: &Host) -> Result<()> {
 
 /// The system ends with the lab.
 fn boot(host: &Host) -> Result<()> {
-    host.create_system()?;
+    host.create_system(lab::System::Prepared)?;
     host.command("sh")
         .args(["-c", &format!("{} &", host.boot_command())])
         .stdout(Stdio::null())

@@ -55,6 +55,7 @@ pub use router::Router;
 pub use run::{Output, in_netns};
 pub use skip::{missing_client, skip, skip_part};
 pub use store_server::StoreServer;
+pub use system::System;
 pub use tier::{begin_test, time_limit};
 pub use watchdog::Watchdog;
 

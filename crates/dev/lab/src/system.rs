@@ -1,5 +1,6 @@
 //! Gives a lab host a bare Debian system of its own, where systemd runs as process 1, with sshd.
 
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -38,7 +39,8 @@ exec unshare --mount --pid --fork --uts --ipc --cgroup sh -ec '
   exec env -i container=lxc PATH=/usr/sbin:/usr/bin /lib/systemd/systemd' $1
 "#;
 
-/// Makes the archive `$1` with the script `$0`. apt's only source is a folder with what Pontoon and the tests install.
+/// Makes the archive `$1` with the script `$0` and its options `$2`. apt's only source is a folder with the packages `$3`, and
+/// with `$4`, which are installed already.
 const BOOTSTRAP: &str = r#"
 mkdir -p ${1%/*}
 exec 9>$1.lock
@@ -46,14 +48,55 @@ flock 9
 [ ! -e $1 ] || exit 0
 repo=$(mktemp -d)
 trap 'rm -r $repo' EXIT
-(cd $repo && apt-get download -qq runc conmon && mkdir partial)
-$0 $1.new.tar --include=systemd-sysv,openssh-server,sudo,rpm,ca-certificates,conmon,passwd,procps,runc \
-  --customize-hook="APT_CONFIG=\$MMDEBSTRAP_APT_CONFIG apt-get install -qqdy -oDir::Cache::Archives=$repo tini buildah docker.io systemd-resolved ufw" \
+(cd $repo && mkdir partial && for package in $4; do apt-get download -qq $package; done)
+$0 $1.new.tar $2 \
+  --customize-hook="APT_CONFIG=\$MMDEBSTRAP_APT_CONFIG apt-get install -qqdy -oDir::Cache::Archives=$repo $3" \
   --customize-hook="cd $repo && for file in *%3a*; do mv \$file \$(echo \$file | tr % -); done && dpkg-scanpackages . >Packages" \
   --customize-hook="cp -r $repo \$1/repo && chmod 755 \$1/repo" \
   --customize-hook='rm -f $1/etc/apt/sources.list.d/* && echo "deb [trusted=yes] file:/repo ./" >$1/etc/apt/sources.list'
 mv $1.new.tar $1
 "#;
+
+/// They would change the machine's kernel.
+const MASKED: [&str; 3] = ["systemd-sysctl", "systemd-binfmt", "systemd-modules-load"];
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum System {
+    /// The machine's distribution, with what Pontoon needs.
+    Prepared,
+    /// The least that Debian's installer leaves, with sshd and sudo.
+    Debian12,
+    Debian13,
+}
+
+impl System {
+    /// Returns the system's archive, which is kept for later runs.
+    fn archive(self) -> Result<String> {
+        let mut bootstrap = Command::new("timeout");
+        let mut name = "server-with-repository";
+        let mut options = "--include=systemd-sysv,openssh-server,sudo,rpm,ca-certificates,conmon,passwd,procps,runc";
+        let mut offered = "tini buildah docker.io systemd-resolved ufw".to_owned();
+        let mut installed = "runc conmon";
+        if self != Self::Prepared {
+            name = "bookworm";
+            options = "--variant=important --include=dbus,libpam-systemd,openssh-server,sudo";
+            offered = "runc conmon tini buildah docker.io ca-certificates curl openssl".into();
+            installed = "";
+            if self == Self::Debian13 {
+                name = "trixie";
+                offered += " docker-cli docker-compose";
+            }
+            bootstrap.env("SUITE", name);
+        }
+        let archive = format!("{REPOSITORY}/target/tmp/{name}.tar");
+        let script = format!("{REPOSITORY}/scripts/bootstrap");
+        bootstrap.args([
+            "900", "sh", "-ec", BOOTSTRAP, &script, &archive, options, &offered, installed,
+        ]);
+        ensure!(bootstrap.status()?.success(), "cannot make {archive}");
+        Ok(archive)
+    }
+}
 
 impl Host {
     /// The system's `/`, as the host sees it.
@@ -61,18 +104,18 @@ impl Host {
         self.dir().join("system")
     }
 
-    /// Unpacks the system. Its archive is kept for later runs.
-    pub fn create_system(&self) -> Result<()> {
-        let archive = format!("{REPOSITORY}/target/tmp/server-with-repository.tar");
-        let script = format!("{REPOSITORY}/scripts/bootstrap");
-        let made = Command::new("timeout")
-            .args(["480", "sh", "-ec", BOOTSTRAP, &script, &archive])
-            .status()?;
-        ensure!(made.success(), "cannot make {archive}");
+    pub fn create_system(&self, system: System) -> Result<()> {
+        let archive = system.archive()?;
         let root = self.system_root();
         std::fs::create_dir_all(&root)?;
         self.exec(&["tar", "-C", &root.to_string_lossy(), "-xf", &archive])?
             .ok()?;
+        for unit in MASKED {
+            symlink(
+                "/dev/null",
+                root.join(format!("etc/systemd/system/{unit}.service")),
+            )?;
+        }
         std::fs::write(root.join("etc/hostname"), &self.name)?;
         std::fs::write(
             root.join("etc/hosts"),

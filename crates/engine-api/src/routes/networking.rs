@@ -36,7 +36,7 @@ impl FromRef<Api> for Networking {
 }
 
 impl Networking {
-    fn mesh(&self) -> Result<&mesh::Mesh> {
+    pub(super) fn mesh(&self) -> Result<&mesh::Mesh> {
         let missing =
             || Error::unavailable("this host is in no mesh: start the daemon with --mesh");
         self.mesh.as_ref().ok_or_else(missing)

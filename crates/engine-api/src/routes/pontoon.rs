@@ -18,6 +18,7 @@
 //! * `GET /pontoon/missing-images`: by the name of each manager, the services whose pinned images it lacks
 //! * `POST /pontoon/release?slot=SERVICE[.SLOT]&to=NODE`: lets waiting slots start without their volumes
 //! * `POST /pontoon/rotate-keys`: replaces the keys for gossip and for encrypted networks
+//! * `POST /pontoon/leave`: tells the other hosts that this one leaves its mesh. The daemon has to be restarted afterwards
 //! * `POST /pontoon/approve-node?node=NODE`: lets a node come back whose certificate has expired
 
 use std::time::Duration;
@@ -33,6 +34,7 @@ use serde_json::{Map, Value, json};
 use swarm_node::PathListing;
 
 use super::anywhere::{brief_paths, replace_paths};
+use super::networking::Networking;
 use crate::backend::Api;
 use crate::body::Json;
 use crate::client::FromManager;
@@ -70,6 +72,7 @@ pub fn routes() -> Router<Api> {
         .route("/pontoon/missing-images", get(missing_images))
         .route("/pontoon/release", post(release))
         .route("/pontoon/rotate-keys", post(rotate_keys))
+        .route("/pontoon/leave", post(leave_mesh))
         .route("/pontoon/approve-node", post(approve_node))
 }
 
@@ -236,6 +239,18 @@ async fn release(State(api): State<Api>, params: Params) -> Reply {
         .cluster
         .release(params.text("slot"), params.optional("to"))
         .await?;
+    no_content()
+}
+
+async fn leave_mesh(State(host): State<Networking>) -> Reply {
+    let mesh = host.mesh()?;
+    // The other hosts have to hear of it in any case.
+    for exposure in host.networks.exposures().unwrap_or_default() {
+        if let Err(error) = host.networks.hide(&exposure.network_id).await {
+            tracing::warn!(%error, "cannot take the host off a network");
+        }
+    }
+    mesh.leave().await?;
     no_content()
 }
 

@@ -32,7 +32,7 @@ const PLUGIN_SOCKET: &str = "/run/docker/plugins/pontoon-mesh.sock";
 pub(super) const DOCKER_SOCKET: &str = "/run/docker.sock";
 pub(super) const DOCKER: &str = "unix:///run/docker.sock";
 pub(super) const API: &str = "unix:///run/pontoon.sock";
-const UNHEARD: &str =
+pub(super) const UNHEARD: &str =
     "the other hosts have not heard that this one has left: run pontoon mesh rm on one of them";
 const OLDEST_DOCKER: u32 = 28;
 
@@ -65,12 +65,15 @@ pub(crate) async fn check() -> Result<Option<Membership>> {
     );
     ensure!(
         property(steps::SERVICE, "FragmentPath").is_empty(),
-        "Pontoon's engine is installed here: remove it, or join it with its settings mesh and mesh-password-file"
+        "Pontoon's engine is installed here beside Docker: remove it, or finish the migration"
     );
     check_installed()?;
-    let info: Info = get(DOCKER, "/info")
-        .await
-        .context("this needs a Docker that runs as root")?;
+    let advice = if is_installed() {
+        "Docker does not answer. If pontoon-mesh does not start, first mend what journalctl -u pontoon-mesh names"
+    } else {
+        "this needs a Docker that runs as root, or --engine on a host without Docker"
+    };
+    let info: Info = get(DOCKER, "/info").await.context(advice)?;
     let version = &info.server_version;
     ensure!(release(version).is_none(), "Pontoon's engine runs here");
     ensure!(

@@ -1,5 +1,6 @@
 //! The files of an installation. The packages are built from the same list.
 
+use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -21,6 +22,8 @@ pub struct File {
     pub path: PathBuf,
     pub bytes: Vec<u8>,
     mode: u32,
+    /// The ids of its user and group, unless they are root's.
+    owner: Option<(u32, u32)>,
 }
 
 impl File {
@@ -36,7 +39,18 @@ impl File {
             path: path.into(),
             bytes: bytes.into(),
             mode: 0o644,
+            owner: None,
         }
+    }
+
+    /// New text for a file of the administrator's, which keeps its mode, its owner and the link that leads to it.
+    pub fn edited(path: &Path, text: String) -> Self {
+        let mut file = Self::text(disk::resolve(path).components().as_path(), text);
+        if let Ok(former) = path.metadata() {
+            file.mode = former.mode() & 0o777;
+            file.owner = Some((former.uid(), former.gid()));
+        }
+        file
     }
 
     /// Returns the file that has this one's path now.
@@ -44,7 +58,7 @@ impl File {
         Some(Self {
             path: self.path.clone(),
             bytes: std::fs::read(&self.path).ok()?,
-            mode: self.mode,
+            ..*self
         })
     }
 
@@ -55,7 +69,10 @@ impl File {
     pub fn write(&self) -> Result<()> {
         let write = || {
             disk::create_dirs(self.path.parent().unwrap_or(&self.path), 0o755)?;
-            disk::replace_file(&self.path, &self.bytes, self.mode, Survives::PowerCut)
+            disk::replace_file(&self.path, &self.bytes, self.mode, Survives::PowerCut)?;
+            self.owner.map_or(Ok(()), |(user, group)| {
+                chown(&self.path, Some(user), Some(group))
+            })
         };
         write().with_context(|| format!("cannot write {}", self.path.display()))
     }
@@ -66,6 +83,7 @@ pub fn program(prefix: &str) -> Result<File> {
         path: format!("{prefix}/bin/pontoon").into(),
         bytes: std::fs::read(OWN_PROGRAM).context("cannot read this program")?,
         mode: 0o755,
+        owner: None,
     })
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 pub mod beside_docker;
+pub(crate) mod engine_in_mesh;
 mod files;
 pub(crate) mod packages;
 mod runc;
@@ -15,6 +16,7 @@ use std::path::Path;
 use anyhow::{Result, bail, ensure};
 use subprocess::systemctl::property;
 
+pub use self::engine_in_mesh::MeshSettings;
 pub(crate) use self::files::OWN_PROGRAM;
 pub use self::files::{Manual, stage};
 use self::files::{PREFIX, PROGRAM};

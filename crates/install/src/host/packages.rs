@@ -161,12 +161,18 @@ pub fn own_format() -> Option<&'static str> {
 }
 
 /// Fails if another package needs Pontoon's, where apt and dnf would remove that one too.
-pub fn remove_own() -> Result<()> {
+pub fn remove_own(is_dry_run: bool) -> Result<()> {
     let mut names = vec!["pontoon-docker", "pontoon"];
     if own_format() == Some("deb") {
+        if is_dry_run {
+            names.insert(0, "--dry-run");
+        }
         return run_when_unlocked("dpkg", &[&["--remove"], &names[..]].concat()).map(drop);
     }
     names.retain(|name| run("rpm", &["--query", name]).is_ok());
+    if is_dry_run {
+        names.insert(0, "--test");
+    }
     run("rpm", &[&["--erase"], &names[..]].concat()).map(drop)
 }
 

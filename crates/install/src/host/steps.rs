@@ -104,7 +104,7 @@ impl Step {
                 result
             }
             Self::TryPackage(name) => Self::AddPackages(vec![name]).apply(undo),
-            Self::RemoveOwnPackage => packages::remove_own(),
+            Self::RemoveOwnPackage => packages::remove_own(false),
             Self::CorrectRunc => runc::correct(),
             Self::PurgeFormerPackage => packages::purge_former(),
             Self::TakeDockersPlace => {

@@ -5,19 +5,21 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use engine_types::container::Summary;
+use engine_types::pontoon::VolumeCopy;
 use engine_types::swarm::{Node, Task};
+use engine_types::system::Info;
 use futures_util::future::join_all;
 
 use super::logins::Login;
 use super::manager::{ELECTION, Manager, retry, wait};
 use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
-use crate::protocol::{ApiCall, Request};
+use crate::protocol::{ApiCall, Request, release};
 
 pub struct Leave {
     pub hosts: Vec<String>,
     pub manager: String,
-    /// Containers may end without a replacement, and tasks may leave their volumes behind.
+    /// Containers may end without a replacement, and tasks may leave their data behind.
     pub force: bool,
     pub timeout: Duration,
 }
@@ -64,23 +66,22 @@ impl Leave {
         // All are drained first, so that no task moves twice.
         if let Err(error) = self.drain(manager, hosts).await {
             for (remote, node) in &*hosts {
+                let former = &node.spec.availability;
                 report(
                     &remote.name,
-                    &format!("undo: set its availability to {}", node.spec.availability),
+                    &format!("undo: set its availability to {former}"),
                 );
-                manager
-                    .set(&node.id, "Availability", &node.spec.availability)
-                    .await?;
+                if let Err(error) = manager.set(&node.id, "Availability", former).await {
+                    report(&remote.name, &format!("it may stay drained: {error:#}"));
+                }
             }
             return Err(error.context("no host has left"));
         }
-        for (remote, node) in hosts {
+        for (index, (remote, node)) in hosts.iter_mut().enumerate() {
             let left = self.leave(manager, remote, &node.id).await;
             left.with_context(|| {
-                format!(
-                    "stopped at {}, and the hosts after it stay drained",
-                    remote.name
-                )
+                let rest = self.hosts[index..].join(" ");
+                format!("these hosts are drained, and their removal is not finished: {rest}")
             })?;
         }
         Ok(())
@@ -94,15 +95,28 @@ impl Leave {
     ) -> Result<(Remote, Node)> {
         let login = Login::named_or_here(host);
         let (mut remote, _) = access.connect_as(&login).await?;
-        let own = remote.membership().await?;
+        let info: Info = remote.get("/info").await?;
         ensure!(
-            own.local_node_state != "inactive",
-            "it is in no swarm: run pontoon install --undo on it, or remove its package"
+            release(&info.server_version).is_some(),
+            "it runs Docker: drain it with docker node update, run docker swarm leave on it, and then pontoon node rm"
         );
-        let node = manager.node(&own.node_id).await?;
+        ensure!(
+            info.swarm.local_node_state != "inactive",
+            "it is in no swarm: run pontoon install --undo on it or remove its package, and pontoon node rm if the swarm still lists it"
+        );
+        let node = manager.node(&info.swarm.node_id).await?;
         remote.ask(Request::CheckRemoval).await?;
         if !self.force {
-            check_containers(&remote.get::<Vec<Summary>>("/containers/json").await?)?;
+            let running: Vec<Summary> = remote.get("/containers/json").await?;
+            let mut tasks: Vec<Task> = manager.get("/tasks").await?;
+            tasks.retain(|task| task.node_id == node.id);
+            let mut copies: Vec<VolumeCopy> = manager.get("/pontoon/volumes").await?;
+            copies.retain(|copy| copy.node_id == node.id);
+            let obstacles = obstacles(&running, &tasks, &copies).join("; ");
+            ensure!(
+                obstacles.is_empty(),
+                "{obstacles}: add --force to leave anyway"
+            );
         }
         Ok((remote, node))
     }
@@ -123,23 +137,27 @@ impl Leave {
             manager.set(&node.id, "Availability", "drain").await?;
         }
         let moved = wait(self.timeout, async || {
-            for task in manager.get::<Vec<Task>>("/tasks").await? {
+            let mut missing = slots.clone();
+            let tasks: Vec<Task> = manager.get("/tasks").await?;
+            for task in tasks.iter().filter(|task| task.status.state == "running") {
                 let service = &task.service_id;
-                let is_running = task.status.state == "running";
-                if is_leaving(&task) && !service.is_empty() {
-                    ensure!(!is_running, "a task of service {service} has not stopped");
-                } else if is_wanted(&task) && slots.contains(&(service, task.slot)) && !self.force {
-                    ensure!(
-                        is_running,
-                        "a task of service {service} runs on no other node: see docker service ps {service}, and add --force to leave anyway"
-                    );
-                }
+                ensure!(
+                    !is_leaving(task) || service.is_empty(),
+                    "a task of service {service} has not stopped"
+                );
+                missing.retain(|slot| *slot != (service, task.slot) || !is_wanted(task));
+            }
+            if let Some((service, _)) = missing.first() {
+                bail!(
+                    "a task of service {service} runs on no other node: see docker service ps {service}"
+                );
             }
             Ok(())
         });
-        match moved.await {
-            Err(error) if self.force => report("pontoon", &format!("warning: {error:#}")),
-            result => result?,
+        if let Err(error) = moved.await {
+            check_interrupt()?;
+            ensure!(self.force, "{error:#}, and add --force to leave anyway");
+            report("pontoon", &format!("warning: {error:#}"));
         }
         check_interrupt()
     }
@@ -160,32 +178,52 @@ impl Leave {
     }
 }
 
-/// Fails if leaving would end a container for good, or part a task from its data.
-fn check_containers(running: &[Summary]) -> Result<()> {
-    let mut obstacles = Vec::new();
+/// Says what would end for good, or lose its data. All arguments are of one node.
+fn obstacles(running: &[Summary], tasks: &[Task], copies: &[VolumeCopy]) -> Vec<String> {
+    let mut found = Vec::new();
+    // A service that is scaled to 0, or that waits for this node, has no container here.
+    let is_used = |copy: &&VolumeCopy| !copy.users.is_empty() && copy.has_data != Some(false);
+    for copy in copies.iter().filter(is_used) {
+        let users = copy.users.join(", ");
+        found.push(format!(
+            "the data of {users} in {} would stay behind",
+            copy.name
+        ));
+    }
     for container in running {
         let first = container.names.iter().flatten().next();
         let name = first.unwrap_or(&container.id).trim_start_matches('/');
-        let mut labels = container.labels.iter().flatten();
-        if !labels.any(|(key, _)| key == "com.docker.swarm.task.id") {
-            obstacles.push(format!("{name} is no task, and would end"));
+        let labels = container.labels.as_ref();
+        let id = labels.and_then(|labels| labels.get("com.docker.swarm.task.id"));
+        let Some(task) = tasks.iter().find(|task| Some(&task.id) == id) else {
+            found.push(format!("{name} is no task, and would end"));
+            continue;
+        };
+        if task.desired_state == "complete" {
+            found.push(format!("the job {name} has not finished"));
             continue;
         }
-        for mount in container.mounts.iter().flatten() {
-            if mount.r#type == "volume" && mount.driver == "local" {
-                obstacles.push(format!(
-                    "{name} would leave its volume {} behind",
-                    mount.name
-                ));
+        // A global service loses no replica, and the folders that it mounts are about this host.
+        let is_replica = task.slot > 0;
+        let policy = task.spec.restart_policy.as_ref();
+        if is_replica && policy.is_some_and(|policy| policy.condition == "none") {
+            found.push(format!(
+                "{name} has the restart condition none, and would not be replaced"
+            ));
+        }
+        for mount in container.mounts.iter().flatten().filter(|mount| mount.rw) {
+            let place = match mount.r#type.as_str() {
+                "volume" if mount.driver == "local" => &mount.name,
+                "bind" if is_replica && !mount.source.ends_with(".sock") => &mount.source,
+                _ => continue,
+            };
+            let copy = copies.iter().find(|copy| copy.name == *place);
+            if copy.is_none_or(|copy| copy.users.is_empty() && copy.has_data != Some(false)) {
+                found.push(format!("the data of {name} in {place} would stay behind"));
             }
         }
     }
-    ensure!(
-        obstacles.is_empty(),
-        "{}: add --force to leave anyway",
-        obstacles.join("; ")
-    );
-    Ok(())
+    found
 }
 
 async fn demote(manager: &Manager, name: &str, id: &str, timeout: Duration) -> Result<()> {
@@ -250,4 +288,82 @@ pub async fn remove_node(
     let result = remove.await;
     manager.close().await;
     result
+}
+
+#[test]
+fn whatever_would_end_or_lose_data_is_an_obstacle() {
+    use serde_json::{Value, from_value, json};
+
+    let found = |task: Value, mount: Value, copies: Value| {
+        let container = json!({"Names": ["/db"], "Labels": {"com.docker.swarm.task.id": "t"}, "Mounts": [mount]});
+        let copies: Vec<VolumeCopy> = from_value(copies).unwrap();
+        obstacles(
+            &[from_value(container).unwrap()],
+            &[from_value(task).unwrap()],
+            &copies,
+        )
+        .join("; ")
+    };
+    let replica = || json!({"ID": "t", "Slot": 1});
+    let bind = |source: &str, rw: bool| json!({"Type": "bind", "Source": source, "RW": rw});
+    let volume = || json!({"Type": "volume", "Name": "data", "Driver": "local", "RW": true});
+    let copy = |users: &[&str]| json!([{"Name": "data", "Users": users}]);
+    let once = json!({"ID": "t", "Slot": 1, "Spec": {"RestartPolicy": {"Condition": "none"}}});
+    let job = json!({"ID": "t", "DesiredState": "complete"});
+    for (task, mount, copies, expected) in [
+        (
+            replica(),
+            volume(),
+            json!([{"Name": "data", "HasData": false, "Users": ["db.1"]}]),
+            "",
+        ),
+        (
+            json!({"ID": "t"}),
+            volume(),
+            json!([]),
+            "the data of db in data would stay behind",
+        ),
+        (replica(), bind("/etc/db", false), json!([]), ""),
+        (replica(), bind("/run/docker.sock", true), json!([]), ""),
+        (json!({"ID": "t"}), bind("/var/log", true), json!([]), ""),
+        (
+            replica(),
+            bind("/srv", true),
+            json!([]),
+            "the data of db in /srv would stay behind",
+        ),
+        (
+            replica(),
+            volume(),
+            copy(&[]),
+            "the data of db in data would stay behind",
+        ),
+        (
+            replica(),
+            volume(),
+            copy(&["db.1"]),
+            "the data of db.1 in data would stay behind",
+        ),
+        (
+            replica(),
+            json!({}),
+            copy(&["idle.1"]),
+            "the data of idle.1 in data would stay behind",
+        ),
+        (
+            once,
+            json!({}),
+            json!([]),
+            "db has the restart condition none, and would not be replaced",
+        ),
+        (job, json!({}), json!([]), "the job db has not finished"),
+        (
+            json!({}),
+            json!({}),
+            json!([]),
+            "db is no task, and would end",
+        ),
+    ] {
+        assert_eq!(found(task, mount, copies), expected);
+    }
 }

@@ -1,4 +1,4 @@
-//! `pontoon mesh add` and `leave`, for hosts that keep Docker. All hosts are checked before the first one changes.
+//! `pontoon mesh add` and `leave`, beside Docker and with Pontoon's engine. All hosts are checked before the first one changes.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -34,6 +34,8 @@ pub struct MeshAdd {
     pub timeout: Duration,
     /// Hosts that stay out of the mesh may come back with their containers.
     pub readmit: bool,
+    /// Hosts without an engine get Pontoon's.
+    pub may_install: bool,
 }
 
 async fn connect(host: &str, access: &Access) -> Result<Remote> {
@@ -55,7 +57,7 @@ pub(super) async fn own_entry(remote: &mut Remote) -> Result<MeshHost> {
         .find(|host| host.state == MeshHostState::Own);
     own.with_context(|| {
         format!(
-            "{} is not in the mesh now: see journalctl -u pontoon-mesh",
+            "{} is not in the mesh now: run pontoon doctor on it",
             remote.name
         )
     })
@@ -77,8 +79,9 @@ impl MeshAdd {
     async fn add(&self, access: &Access, remotes: &mut Vec<Remote>) -> Result<()> {
         let checked = self.hosts.iter().map(async |host| {
             let mut remote = connect(host, access).await?;
+            let may_install = self.may_install;
             let membership: Option<Membership> =
-                from_value(remote.ask(Request::CheckDocker).await?)?;
+                from_value(remote.ask(Request::CheckMesh { may_install }).await?)?;
             anyhow::Ok((remote, membership))
         });
         let mut present = Vec::new();
@@ -95,6 +98,16 @@ impl MeshAdd {
 
         let has_new = present.len() < remotes.len();
         let membership = self.membership(present, has_new, access).await?;
+        // One after the other would take so long that the first host gives up waiting.
+        let installations = remotes.iter_mut().map(async |remote| {
+            remote
+                .ask(Request::InstallForMesh)
+                .await
+                .context(remote.name.clone())
+        });
+        for installed in join_all(installations).await {
+            installed?;
+        }
         for remote in &mut *remotes {
             check_interrupt()?;
             remote
@@ -322,7 +335,6 @@ pub async fn leave_mesh(hosts: &[String], force: bool, access: &Access) -> Resul
                 .ask(Request::LeaveMesh { force })
                 .await
                 .context(remote.name.clone())?;
-            report(&remote.name, "it runs plain Docker again");
         }
         Ok(())
     };

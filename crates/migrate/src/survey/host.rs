@@ -20,6 +20,10 @@ pub fn check(engines: &Engines<'_, impl Host>, plan: &mut Plan) -> Result<()> {
     if engines.request.is_in_mesh && to == Side::Pontoon {
         plan.first.push("this host is in a mesh beside Docker, which would keep Pontoon from starting: run pontoon mesh leave".to_owned());
     }
+    let keys = engines.request.pontoons_keys.join(", ");
+    if !keys.is_empty() && to == Side::Docker {
+        plan.first.push(format!("dockerd would not start with these keys in its daemon.json: {keys}; remove them, and take a host out of its mesh with pontoon mesh leave"));
+    }
     for side in [from, to] {
         let names = engines.processes(side)?.join(", ");
         let stops_them = engines.request.manages_units && side == from;

@@ -5,7 +5,7 @@ use clap::{Arg, ArgMatches, Command};
 use encodings::percent;
 use engine_types::pontoon::AttachedInterface;
 
-use super::client::{host_arg, request};
+use super::client::{local_host, local_host_arg, request_to};
 
 pub fn attach() -> Command {
     let arg = |name: &'static str, value, help| Arg::new(name).value_name(value).help(help);
@@ -30,7 +30,7 @@ pub fn attach() -> Command {
         )
         .arg(arg("name", "NAME", "Name in the container [default: the first free one of eth1, eth2 …]").long("name"))
         .arg(arg("mac", "MAC", "MAC address [default: derived from the address]").long("mac"))
-        .arg(host_arg())
+        .arg(local_host_arg())
 }
 
 pub fn detach() -> Command {
@@ -45,7 +45,7 @@ pub fn detach() -> Command {
             "INTERFACE",
             "Its name in the container, or the host's interface that it leads to",
         ))
-        .arg(host_arg())
+        .arg(local_host_arg())
 }
 
 pub fn run_attach(matches: &ArgMatches) -> Result<()> {
@@ -64,7 +64,7 @@ pub fn run_attach(matches: &ArgMatches) -> Result<()> {
             ("mac", value(matches, "mac")),
         ],
     );
-    let body = request(matches, "POST", &path)?;
+    let body = request_to(&local_host(matches), "POST", &path)?;
     let attached: AttachedInterface =
         serde_json::from_slice(&body).context("the daemon's answer is invalid")?;
     println!("{}", attached.name);
@@ -79,7 +79,7 @@ pub fn run_detach(matches: &ArgMatches) -> Result<()> {
             ("interface", value(matches, "interface")),
         ],
     );
-    request(matches, "POST", &path).map(drop)
+    request_to(&local_host(matches), "POST", &path).map(drop)
 }
 
 fn value<'a>(matches: &'a ArgMatches, name: &str) -> &'a str {

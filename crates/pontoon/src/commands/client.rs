@@ -1,6 +1,7 @@
 //! Sends a request to the running daemon, over the socket that the docker CLI would use.
 
 use std::path::Path;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -29,36 +30,29 @@ pub fn local_host_arg() -> Arg {
 pub fn scope_args() -> [Arg; 2] {
     let flag = |name| Arg::new(name).long(name).action(ArgAction::SetTrue);
     [
-        flag("all-hosts").help("Cover all hosts of the swarm or mesh, or fail [default: on a manager, and beside Docker]"),
+        flag("all-hosts").help("Cover all hosts of the swarm or mesh, and fail if this daemon cannot ask them [default: on a manager, and beside Docker]"),
         flag("mesh").help("Like --all-hosts, but only in a mesh"),
     ]
 }
 
 /// Returns the query parameter for [`scope_args`]. Fails if the daemon cannot cover what they ask for.
 pub fn scope_query(matches: &ArgMatches) -> Result<&'static str> {
-    if !matches.get_flag("mesh") && !matches.get_flag("all-hosts") {
-        return Ok("");
+    if matches.get_flag("mesh") {
+        request(matches, "GET", "/pontoon/mesh")?;
+        return Ok("mesh=1");
     }
-    if !matches.get_flag("mesh") && block_on(is_manager(&host(matches)?))? {
+    if !matches.get_flag("all-hosts") || block_on(is_manager(&host(matches)?))? {
         return Ok("");
     }
     let mesh = request(matches, "GET", "/pontoon/mesh");
-    if matches.get_flag("mesh") {
-        mesh?;
-    } else {
-        mesh.context("only a manager of a swarm or a host of a mesh covers all hosts")?;
-    }
+    mesh.context("only a manager of a swarm or a host of a mesh covers all hosts")?;
     Ok("mesh=1")
 }
 
-/// The service beside Docker has no `/info`, and is no manager.
 pub async fn is_manager(host: &str) -> Result<bool> {
-    let Ok(body) = api_client::ask(host, "GET", "/info", TIMEOUT).await else {
-        return Ok(false);
-    };
-    Ok(serde_json::from_slice::<Info>(&body)?
-        .swarm
-        .control_available)
+    let body = api_client::ask(host, "GET", "/info", TIMEOUT).await?;
+    let info: Info = serde_json::from_slice(&body)?;
+    Ok(info.swarm.control_available)
 }
 
 pub fn format_arg() -> Arg {
@@ -75,21 +69,34 @@ pub fn wants_json(matches: &ArgMatches) -> bool {
         .is_some_and(|f| f == "json")
 }
 
-/// Returns the daemon that the user has named, or this host's, or that of Docker's context.
+/// Returns the daemon that the user has named, or this host's, or that of Docker's context. Later calls return the same one.
 pub fn host(matches: &ArgMatches) -> Result<String> {
-    let is_local = Path::new(api_client::OWN_SOCKET).exists() || is_daemon_running(KERNEL_MARK);
-    if !matches.contains_id("host")
-        && !is_local
-        && let Some(context) = api_client::context::current()?
-    {
-        return Ok(context.host);
+    static CHOSEN: OnceLock<String> = OnceLock::new();
+    if let Some(host) = CHOSEN.get() {
+        return Ok(host.clone());
     }
-    Ok(local_host(matches))
+    let is_local = Path::new(api_client::OWN_SOCKET).exists() || is_daemon_running(KERNEL_MARK);
+    let mut host = local_host(matches);
+    if named_host(matches).is_none()
+        && !is_local
+        && let Some(context) = api_client::context::follow()?
+    {
+        eprintln!(
+            "Asking {}, of Docker's context {}",
+            context.host, context.name
+        );
+        host.clone_from(&context.host);
+    }
+    Ok(CHOSEN.get_or_init(|| host).clone())
+}
+
+fn named_host(matches: &ArgMatches) -> Option<String> {
+    let named = matches.get_one::<String>("host").cloned();
+    named.filter(|host| !host.is_empty())
 }
 
 pub fn local_host(matches: &ArgMatches) -> String {
-    let named = matches.get_one::<String>("host").cloned();
-    named.unwrap_or_else(api_client::local_daemon)
+    named_host(matches).unwrap_or_else(api_client::local_daemon)
 }
 
 /// The socket of `pontoon subnet`, if one runs here with its usual files and `--host` names no other.

@@ -4,7 +4,7 @@ use anyhow::Result;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use engine_types::pontoon::Drift;
 
-use super::client::{self, format_arg, host_arg, request_to, wants_json};
+use super::client::{self, format_arg, local_host_arg, request_to, wants_json};
 use super::table::Table;
 use crate::identity::KERNEL_MARK;
 use crate::instance_lock::is_daemon_running;
@@ -20,7 +20,7 @@ pub fn command() -> Command {
              Without a daemon on this host, it asks pontoon subnet. Otherwise name its socket with --host.\n\n\
              Exits with status 1 if there is a difference.",
         )
-        .arg(host_arg())
+        .arg(local_host_arg())
         .arg(format_arg())
         .arg(
             Arg::new("hold")
@@ -34,7 +34,7 @@ pub fn command() -> Command {
 /// Returns whether there is no difference.
 pub fn run(matches: &ArgMatches) -> Result<bool> {
     let agent = client::agent(matches).filter(|_| !is_daemon_running(KERNEL_MARK));
-    let host = agent.map_or_else(|| client::host(matches), Ok)?;
+    let host = agent.unwrap_or_else(|| client::local_host(matches));
     if let Some(seconds) = matches.get_one::<u64>("hold") {
         request_to(
             &host,

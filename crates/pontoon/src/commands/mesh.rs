@@ -1,4 +1,4 @@
-//! `pontoon mesh`: makes a mesh of hosts that run Docker, and upgrades, lists and removes the hosts of any mesh.
+//! `pontoon mesh`: adds, upgrades, lists and removes the hosts of a mesh.
 
 use std::path::PathBuf;
 
@@ -65,26 +65,33 @@ fn upgrade_command() -> Command {
 
 fn add_command() -> Command {
     Command::new("add")
-        .about("Make a mesh of hosts that run Docker 28 or later, over ssh")
+        .about("Make a mesh of hosts that run Docker 28 or later, or Pontoon's engine, over ssh")
         .long_about(
-            "Make a mesh of hosts that run Docker 28 or later, over ssh.\n\n\
-             Installs this program as the service pontoon-mesh, and waits until the hosts reach each other. It restarts neither \
-             dockerd nor a container. One host needs port 6783 open, for TCP and UDP; the others may be behind NAT.\n\n\
+            "Make a mesh of hosts that run Docker 28 or later, or Pontoon's engine, over ssh.\n\n\
+             Beside Docker, it installs this program as the service pontoon-mesh. Pontoon's engine gets the settings mesh and \
+             mesh-password-file in its daemon.json, and is restarted. Neither dockerd nor a container is restarted. The command \
+             then waits until the hosts reach each other. One host needs port 6783 open, for TCP and UDP; the others may be behind NAT.\n\n\
              To add a host to a mesh, name one of its hosts too. Those that have the service already are upgraded to this program.\n\n\
-             A host that was removed, cloned or restored from a snapshot stays out of the mesh until you name it here. If it has \
+             Beside Docker, a host that was removed, cloned or restored from a snapshot stays out of the mesh until you name it here. If it has \
              containers on the mesh's networks, first remove those whose data is outdated, and add --readmit.",
         )
         .arg(hosts_arg().required(true).help("Hosts, as ssh names them; localhost for this one"))
         .arg(Arg::new("via").long("via").value_name("ADDRESS").action(ArgAction::Append).help("Name or address at which the others reach a host of the mesh [default: the addresses that ssh uses]"))
         .arg(Arg::new("password-file").long("password-file").value_name("FILE").value_parser(value_parser!(PathBuf)).help("File with the password of a mesh that exists [default: that of a named host, or a new one]"))
-        .arg(Arg::new("readmit").long("readmit").action(ArgAction::SetTrue).help("Let the containers of a removed, cloned or restored host back in, and restart them with new addresses"))
+        .arg(Arg::new("engine").long("engine").action(ArgAction::SetTrue).help("Install Pontoon's engine on the hosts that have neither it nor Docker"))
+        .arg(Arg::new("readmit").long("readmit").action(ArgAction::SetTrue).help("Beside Docker: let the containers of a removed, cloned or restored host back in, and restart them with new addresses"))
         .args(ssh_args())
         .arg(timeout_arg())
 }
 
 fn leave_command() -> Command {
     Command::new("leave")
-        .about("Remove all that pontoon mesh add has put on hosts")
+        .about("Take hosts out of their mesh, over ssh")
+        .long_about(
+            "Take hosts out of their mesh, over ssh.\n\n\
+             Beside Docker, it removes all that pontoon mesh add has put there. Pontoon's engine loses the mesh's settings, and \
+             stays with its containers.",
+        )
         .arg(
             hosts_arg()
                 .default_value("localhost")
@@ -115,6 +122,7 @@ async fn add(matches: &ArgMatches) -> Result<()> {
         hosts: strings(matches, "hosts"),
         via: strings(matches, "via"),
         readmit: matches.get_flag("readmit"),
+        may_install: matches.get_flag("engine"),
         password: matches.get_one("password-file").map(read).transpose()?,
         timeout: timeout(matches),
     };

@@ -153,6 +153,7 @@ fn request(matches: &ArgMatches) -> Result<Request> {
             && migrate::has_units(),
         daemon: None,
         dropped_settings: Default::default(),
+        pontoons_keys: Vec::new(),
         is_in_mesh: install::host::beside_docker::is_installed(),
         kernel_mark: KERNEL_MARK,
     };
@@ -176,6 +177,7 @@ fn request(matches: &ArgMatches) -> Result<Request> {
     request.daemon = Some(daemon.map_err(|error| format!("{error:#}")));
     let dockerd = Given::of_dockerd(find_program("dockerd")?.as_deref());
     request.dropped_settings = dockerd.dropped();
+    request.pontoons_keys = dockerd.pontoons_keys();
     request.dockers_cgroup_parent = dockerd.cgroup_parent();
     Ok(request)
 }

@@ -11,7 +11,10 @@ use engine_types::network::{CreateOptions, CreateRequest, IPAM, IPAMConfig, Insp
 use ipnet::IpNet;
 use serde::Serialize;
 
-use super::client::{TIMEOUT, format_arg, host, host_arg, request, wants_json};
+use super::client::{
+    TIMEOUT, format_arg, host, host_arg, local_host, local_host_arg, request, request_to,
+    wants_json,
+};
 use super::table::Table;
 use super::{clear, explain};
 
@@ -63,7 +66,8 @@ pub fn command() -> Command {
     )
     .arg(flag("ipv6", "Give containers IPv6 addresses too"))
     .arg(flag("internal", "Give containers no way out"));
-    let expose = named("expose", "Give this host an address on an overlay network")
+    let about_this_host = |name, about| named(name, about).mut_arg("host", |_| local_host_arg());
+    let expose = about_this_host("expose", "Give this host an address on an overlay network")
         .long_about(
             "Give this host an address on an overlay network.\n\n\
              The host's programs then reach its containers and services, also after a reboot. With systemd-resolved, they find \
@@ -89,7 +93,7 @@ pub fn command() -> Command {
             "Remove an unused overlay network from all hosts",
         ))
         .subcommand(expose)
-        .subcommand(named(
+        .subcommand(about_this_host(
             "hide",
             "Take this host's address on an overlay network away",
         ))
@@ -112,8 +116,8 @@ pub fn run(matches: &ArgMatches) -> Result<bool> {
         Some(("expose", matches)) => expose(matches)?,
         Some(("rm", matches)) => remove(matches)?,
         Some(("hide", matches)) => {
-            request(
-                matches,
+            request_to(
+                &local_host(matches),
                 "DELETE",
                 &format!("/pontoon/exposed/{}", percent::encode(&name(matches))),
             )?;
@@ -161,15 +165,8 @@ fn all<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, flag: &str) -> Ve
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn post(matches: &ArgMatches, path: &str, body: &impl Serialize) -> Result<Vec<u8>> {
-    api_client::ask_with_json(
-        &host(matches)?,
-        "POST",
-        path,
-        serde_json::to_string(body)?,
-        TIMEOUT,
-    )
-    .await
+async fn post(host: &str, path: &str, body: &impl Serialize) -> Result<Vec<u8>> {
+    api_client::ask_with_json(host, "POST", path, serde_json::to_string(body)?, TIMEOUT).await
 }
 
 fn create(matches: &ArgMatches) -> Result<()> {
@@ -208,7 +205,7 @@ fn create(matches: &ArgMatches) -> Result<()> {
     // This refuses Docker's own socket.
     exposures(matches)?;
     post(
-        matches,
+        &host(matches)?,
         "/networks/create",
         &CreateRequest {
             create_options,
@@ -242,7 +239,8 @@ fn expose(matches: &ArgMatches) -> Result<()> {
         forward: all(matches, "forward"),
         ..Exposure::default()
     };
-    let exposed: Exposed = serde_json::from_slice(&post(matches, "/pontoon/exposed", &wanted)?)?;
+    let exposed: Exposed =
+        serde_json::from_slice(&post(&local_host(matches), "/pontoon/exposed", &wanted)?)?;
     for address in exposed.exposure.addresses {
         println!("{address}");
     }

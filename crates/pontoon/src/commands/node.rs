@@ -52,7 +52,7 @@ pub fn command() -> Command {
              To end a swarm, name all its nodes and add --force.",
         )
         .arg(hosts.required(true).help("Nodes, as ssh names them; localhost for this one"))
-        .arg(flag("force").help("Also if a container is no task, a task has a local volume, or a task runs nowhere else"));
+        .arg(flag("force").help("Also if a container or job would end for good, a service has data there, or a task runs nowhere else"));
     let remove = Command::new("rm")
         .about("Remove a node that is gone for good")
         .long_about(
@@ -169,7 +169,13 @@ pub async fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
             println!("{name}");
             Ok(())
         }
-        _ => install::agent::serve(crate::manual::files(command_line)?).await,
+        _ => {
+            install::agent::serve(
+                crate::manual::files(command_line)?,
+                crate::settings::dockerd::unit_mesh,
+            )
+            .await
+        }
     }
 }
 

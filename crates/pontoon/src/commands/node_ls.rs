@@ -18,8 +18,8 @@ const MAX_CELL: usize = 100;
 struct Listing<'a> {
     #[serde(flatten)]
     paths: &'a PathListing,
-    #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    nodes: &'a [Member],
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    nodes: Vec<Member>,
 }
 
 #[derive(Serialize)]
@@ -55,7 +55,7 @@ pub fn command() -> Command {
         .about("List the nodes, or with pontoon swarm anywhere, how this one reaches them")
         .long_about(
             "List the nodes, or with pontoon swarm anywhere, how this one reaches them.\n\n\
-             Without anywhere, only a manager knows the nodes. In JSON they are the field Nodes.\n\n\
+             Only a manager knows the nodes. In JSON they are the field Nodes of the first entry, also with anywhere.\n\n\
              A path is LAN, direct, relayed by another node, TCP, unreachable, or idle if nothing \
              was sent lately. ENDPOINT is the address of the other node or of the relay. The \
              MTU is the underlay's: the tunnel splits longer packets.\n\n\
@@ -93,25 +93,24 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
     let is_off = |node: &PathListing| node.switch.phase == Phase::Off && node.error.is_empty();
     let has_paths = !nodes.iter().all(is_off);
     let mut members = Vec::new();
-    if !has_paths && !matches.contains_id("node") && is_manager(&host).await? {
-        let body = api_client::ask(&host, "GET", "/nodes", TIMEOUT).await?;
-        let listed: Vec<Node> = serde_json::from_slice(&body)?;
-        members.extend(listed.into_iter().map(Member::from));
-        members.sort_by(|a, b| a.name.cmp(&b.name));
+    if !matches.contains_id("node") && (!has_paths || wants_json(matches)) {
+        // Paths need no quorum.
+        match list_members(&host).await {
+            Ok(listed) => members = listed,
+            Err(error) => eprintln!("warning: cannot list the nodes: {error:#}"),
+        }
     }
     if wants_json(matches) {
-        let listing = |paths| Listing {
+        let listings = Vec::from_iter(nodes.iter().map(|paths| Listing {
             paths,
-            nodes: &members,
-        };
-        let listings = Vec::from_iter(nodes.iter().map(listing));
+            nodes: std::mem::take(&mut members),
+        }));
         print_all(&(serde_json::to_string(&listings)? + "\n"))?;
     } else if has_paths {
         print_all(&table(&nodes))?;
+    } else if !members.is_empty() {
+        print_all(&member_table(&members))?;
     } else {
-        if !members.is_empty() {
-            print_all(&member_table(&members))?;
-        }
         eprintln!(
             "pontoon swarm anywhere is off, so nodes reach each other at their advertised \
              addresses: see docker node ls and pontoon doctor"
@@ -126,6 +125,17 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
     let errors = Vec::from_iter(failed.map(|node| format!("{}: {}", node.name, node.error)));
     ensure!(errors.is_empty(), printable(&errors.join("; ")));
     Ok(())
+}
+
+/// The list is empty on a worker.
+async fn list_members(host: &str) -> Result<Vec<Member>> {
+    if !is_manager(host).await? {
+        return Ok(Vec::new());
+    }
+    let body = api_client::ask(host, "GET", "/nodes", TIMEOUT).await?;
+    let mut nodes: Vec<Node> = serde_json::from_slice(&body)?;
+    nodes.sort_by(|a, b| a.description.hostname.cmp(&b.description.hostname));
+    Ok(Vec::from_iter(nodes.into_iter().map(Member::from)))
 }
 
 fn member_table(members: &[Member]) -> String {

@@ -3,10 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, ensure};
+use install::host::MeshSettings;
+
 use super::environment_file::{EnvironmentFile, OWN_ENVIRONMENT};
 use super::flags::{self, FLAGS, Kind, Support};
 use super::options::Options;
-use super::{CONFIG_FILES, DATA_ROOT, default_file, file, hosts, is_switched_off, tls, unit};
+use super::{
+    CONFIG_FILES, DATA_ROOT, Settings, default_file, file, hosts, is_switched_off, tls, unit,
+};
 
 const DOCKERS_ENVIRONMENT: &str = "/etc/default/docker";
 /// Each engine has its own values for these keys. Pontoon takes none from dockerd's flags.
@@ -34,7 +39,7 @@ fn words(path: &str, variable: &str) -> Vec<String> {
 /// The data root and the exec root of `pontoon.service`, even if other settings are wrong. A folder without Pontoon's files may
 /// be Docker's, so the default stands in for it.
 pub fn unit_roots() -> [PathBuf; 2] {
-    let own = Given::read(unit::flags(), default_file(CONFIG_FILES, &mut Vec::new()));
+    let own = Given::of_unit();
     let roots = [
         ("data-root", DATA_ROOT, "engine.redb"),
         ("exec-root", "/run/pontoon", "networks.lock"),
@@ -49,9 +54,33 @@ pub fn unit_roots() -> [PathBuf; 2] {
     })
 }
 
+/// Fails if the unit's daemon would not start again, or can be in no mesh.
+pub fn unit_mesh() -> anyhow::Result<MeshSettings> {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let settings = Settings::with_flags(unit::flags().iter().map(String::as_str));
+    let settings = settings.context("the daemon would not start with its present settings")?;
+    let own = Given::of_unit();
+    ensure!(
+        ["cluster-store", "swarm-discovery"]
+            .iter()
+            .all(|key| own.options.non_empty(key).is_none()),
+        "its settings have cluster-store or swarm-discovery, which exclude a mesh"
+    );
+    let mut hidden = Vec::new();
+    default_file(CONFIG_FILES, &mut hidden);
+    Ok(MeshSettings {
+        hides_dockers_file: !hidden.is_empty() && !own.options.is_set("config-file"),
+        hosts: own.options.comma_list("mesh"),
+        password_file: settings.mesh.map(|mesh| mesh.password_file),
+        data_root: settings.data_root,
+        file: own.file,
+    })
+}
+
 /// A daemon's flags together with its `daemon.json`.
 pub struct Given {
     options: Options,
+    file: PathBuf,
     /// The names of the flags that Pontoon does not know.
     unknown: Vec<String>,
     /// The file's settings without effect, or the reason why it cannot be read.
@@ -71,6 +100,10 @@ impl Given {
                 _ => words(DOCKERS_ENVIRONMENT, "DOCKER_OPTS"),
             };
         Self::read(arguments, CONFIG_FILES[1])
+    }
+
+    fn of_unit() -> Self {
+        Self::read(unit::flags(), default_file(CONFIG_FILES, &mut Vec::new()))
     }
 
     fn read(arguments: Vec<String>, default_file: &str) -> Self {
@@ -102,9 +135,19 @@ impl Given {
         let warnings = file::merge(&mut options, Path::new(&path), false);
         Self {
             options,
+            file: path.into(),
             unknown,
             warnings,
         }
+    }
+
+    /// The keys that only Pontoon knows. dockerd does not start with one.
+    pub fn pontoons_keys(&self) -> Vec<&'static str> {
+        let keys = FLAGS
+            .iter()
+            .filter(|flag| flag.is_pontoons())
+            .map(|flag| flag.key_name());
+        keys.filter(|key| self.options.is_set(key)).collect()
     }
 
     pub fn exec_root(&self) -> PathBuf {
@@ -144,7 +187,7 @@ impl Given {
     /// The settings of this dockerd that Pontoon's unit would not have, by name, with remedies.
     /// Values are left out, because they may hold passwords.
     pub fn dropped(&self) -> BTreeMap<String, String> {
-        let own = Self::read(unit::flags(), default_file(CONFIG_FILES, &mut Vec::new()));
+        let own = Self::of_unit();
         let mut dropped = BTreeMap::new();
         let mut add = |name: &str, remedy: String| {
             dropped.insert(

@@ -70,6 +70,9 @@ impl Flag {
         self.key = Some(key);
         self
     }
+    pub fn is_pontoons(&self) -> bool {
+        self.help.contains("Pontoon only")
+    }
     /// Key in daemon.json.
     pub fn key_name(&self) -> &'static str {
         self.key.unwrap_or(self.name)

@@ -82,6 +82,15 @@ fn stock_cli_uses_the_api_over_mutual_tls() {
             pontoon.display(),
             h1.addr
         ));
+        let endpoint = format!(
+            "host=tcp://{}:2376,ca={dir}/ca.pem,cert={dir}/cert.pem,key={dir}/key.pem",
+            h1.addr
+        );
+        h2.ok(&format!(
+            "unset DOCKER_HOST; export DOCKER_CONFIG={dir}/cli; docker context create far --docker {endpoint} &&
+             DOCKER_TLS_VERIFY=1 DOCKER_CONTEXT=far {} policy ls",
+            pontoon.display()
+        ));
     }
 
     for (client, refusal) in [

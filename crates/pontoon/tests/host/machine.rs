@@ -4,7 +4,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use lab::Host;
+use lab::{Host, System};
 
 use crate::common::background::Background;
 use crate::common::{Shell as _, binary, wait_until};
@@ -19,7 +19,11 @@ pub struct Machine {
 
 impl Machine {
     pub fn boot(host: &Host) -> Self {
-        host.create_system().unwrap();
+        Self::boot_with(host, System::Prepared)
+    }
+
+    pub fn boot_with(host: &Host, system: System) -> Self {
+        host.create_system(system).unwrap();
         Self::start(host)
     }
 

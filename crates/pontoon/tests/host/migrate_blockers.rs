@@ -64,7 +64,16 @@ fn blockers_stop_nothing_and_can_be_left_behind() {
     server.ok("pontoon migrate --apply --leave image:torn $(printf ' --leave container:%s' future shipped renamed orphan)");
     let names = || server.ok("docker ps -a --format '{{.Names}}' | sort | xargs");
     assert_eq!(names(), "db");
-    server.ok("pontoon migrate --undo");
+    server.ok(
+        r#"cp /etc/docker/daemon.json /mnt && echo '{"flows": true}' >/etc/docker/daemon.json"#,
+    );
+    assert_fails(
+        &server,
+        "--undo",
+        &["would not start with these keys in its daemon.json: flows"],
+    );
+    assert_eq!(server.engine(), Some(Engine::Pontoon));
+    server.ok("cp /mnt/daemon.json /etc/docker && pontoon migrate --undo");
     assert_eq!(names(), "db future orphan renamed shipped");
 }
 

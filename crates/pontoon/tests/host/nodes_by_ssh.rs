@@ -200,16 +200,18 @@ fn nodes_leave_by_the_context_that_init_has_created() {
     h1.ok(&format!(
         "{create} --name web --replicas 3 busybox sleep 1d"
     ));
-    h1.ok(&format!("{create} --name db --constraint node.hostname==h2 --mount src=data,dst=/data busybox sleep 1d"));
+    h1.ok(&format!("{create} --name db --constraint node.hostname==h2 --mount src=data,dst=/data busybox sh -c 'touch /data/rows; sleep 1d'"));
     h2.ok("docker run -d --name own $(docker images -qa | head -1) sleep 1d");
     let refusal = node(format!("leave {}", h2.addr), 1);
-    assert!(refusal.contains("own is no task") && refusal.contains("its volume data"));
+    assert!(refusal.contains("own is no task") && refusal.contains("data of db.1 in data"));
     assert!(node(format!("leave {}", h1.addr), 1).contains("name another one with -H"));
     assert!(node("rm h2".into(), 1).contains("h2 is not down"));
     assert_eq!(h2.ok("docker ps -q | wc -l"), "3");
 
     h2.ok("docker rm -f own");
-    h1.ok("docker service update -q --mount-rm /data db");
+    h1.ok("docker service update -q --replicas 0 db");
+    assert!(node(format!("leave {}", h2.addr), 1).contains("in data would stay behind"));
+    h1.ok("docker service update -q --replicas 1 --mount-rm /data db");
     assert!(node(format!("leave --timeout 15s {}", h2.addr), 1).contains("runs on no other node"));
     eventually_eq(60, "1".to_owned(), || {
         h2.ok("docker ps -qf name=db | wc -l")

@@ -34,6 +34,18 @@ fn dockers_context_counts_only_without_a_host_and_a_local_daemon() {
         refused.stderr.contains("no context \"typo\""),
         "{refused:?}"
     );
+    assert!(
+        laptop
+            .sh(&line("", list))
+            .stderr
+            .contains("context manager")
+    );
+    assert!(
+        laptop
+            .sh(&line("", "drift --hold 60"))
+            .stderr
+            .contains("docker.sock")
+    );
     // This daemon does not listen at the usual place, but it is the one that is meant.
     assert!(h2.sh(&line("", list)).stderr.contains("docker.sock"));
 

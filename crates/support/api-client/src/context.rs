@@ -2,16 +2,20 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-#[derive(Debug, PartialEq)]
+/// A command stays with one daemon, whatever `docker context use` does meanwhile.
+pub(crate) static FOLLOWED: OnceLock<Context> = OnceLock::new();
+
 pub struct Context {
+    pub name: String,
     pub host: String,
-    /// The folder with `ca.pem`, `cert.pem` and `key.pem`.
-    pub certificates: Option<PathBuf>,
+    /// The folder with `ca.pem`, and perhaps `cert.pem` and `key.pem`.
+    pub(crate) certificates: Option<PathBuf>,
 }
 
 pub(crate) fn variable(name: &str) -> Option<PathBuf> {
@@ -25,10 +29,11 @@ pub(crate) fn config_dir() -> PathBuf {
     variable("DOCKER_CONFIG").unwrap_or_else(|| home.join(".docker"))
 }
 
-/// Returns `None` for the context `default`, which is the local daemon.
-pub fn current() -> Result<Option<Context>> {
+/// Returns the current context, whose certificates are used from now on. It is `None` for `default`, which is the local daemon.
+pub fn follow() -> Result<Option<&'static Context>> {
     let named = std::env::var("DOCKER_CONTEXT").unwrap_or_default();
-    read(&config_dir(), &named)
+    let context = read(&config_dir(), &named)?;
+    Ok(context.map(|context| FOLLOWED.get_or_init(|| context)))
 }
 
 fn read(dir: &Path, named: &str) -> Result<Option<Context>> {
@@ -43,11 +48,17 @@ fn read(dir: &Path, named: &str) -> Result<Option<Context>> {
     }
     let id = hex::encode(Sha256::digest(name));
     let meta = read_json(&dir.join(format!("contexts/meta/{id}/meta.json")))?;
-    let host = meta["Endpoints"]["docker"]["Host"].as_str();
+    let endpoint = &meta["Endpoints"]["docker"];
+    ensure!(
+        endpoint["SkipTLSVerify"] != true,
+        "Docker's context {name:?} does not verify its daemon's certificate: create it with ca=FILE instead"
+    );
+    let host = endpoint["Host"].as_str();
     let host =
         host.with_context(|| format!("Docker has no context {name:?}: see docker context ls"))?;
     let certificates = dir.join(format!("contexts/tls/{id}/docker"));
     Ok(Some(Context {
+        name: name.into(),
         host: host.into(),
         certificates: certificates.exists().then_some(certificates),
     }))

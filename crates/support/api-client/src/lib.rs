@@ -8,14 +8,16 @@ pub mod tls;
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use engine_types::system::ErrorResponse;
 use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, UPGRADE};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
+use tokio_util::io::StreamReader;
 
 pub const OWN_SOCKET: &str = "/run/pontoon.sock";
 const NO_ANSWER: &str = "no answer from the daemon";
@@ -76,6 +78,21 @@ pub async fn upgrade(host: &str, path: &str, timeout: Duration) -> Result<impl S
     Ok(TokioIo::new(hyper::upgrade::on(response).await?))
 }
 
+/// Sends a GET request whose answer does not end. It has no time limit.
+pub async fn follow(host: &str, path: &str) -> Result<impl AsyncBufRead + Unpin + use<>> {
+    let request = Request::get(path)
+        .header(HOST, "docker")
+        .body(String::new())?;
+    let response = begin(connect(host).await?, request).await?;
+    let status = response.status();
+    ensure!(
+        status.is_success(),
+        "the daemon answered with status {status}"
+    );
+    let body = response.into_body().map_err(std::io::Error::other);
+    Ok(StreamReader::new(body.into_data_stream()))
+}
+
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
@@ -96,7 +113,7 @@ pub async fn connect(host: &str) -> Result<Box<dyn Stream>> {
                 .await
                 .with_context(unreachable)?;
             tcp.set_nodelay(true)?;
-            if let Some(dir) = tls::certificates_for(host) {
+            if let Some(dir) = tls::certificates() {
                 return Ok(Box::new(tls::handshake(address, tcp, &dir).await?));
             }
             Box::new(tcp)
@@ -143,15 +160,22 @@ async fn exchange(
     }
 }
 
-async fn send(
+async fn begin(
     stream: Box<dyn Stream>,
     request: Request<String>,
-) -> hyper::Result<Response<Vec<u8>>> {
+) -> hyper::Result<Response<Incoming>> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let response = sender.send_request(request);
     tokio::spawn(connection.with_upgrades());
-    let (head, body) = response.await?.into_parts();
+    response.await
+}
+
+async fn send(
+    stream: Box<dyn Stream>,
+    request: Request<String>,
+) -> hyper::Result<Response<Vec<u8>>> {
+    let (head, body) = begin(stream, request).await?.into_parts();
     let body = body.collect().await?.to_bytes();
     Ok(Response::from_parts(head, body.into()))
 }

@@ -8,15 +8,14 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::context::{self, config_dir, variable};
+use crate::context::{FOLLOWED, config_dir, variable};
 
-/// Returns the folder with the certificates for a daemon, if it is to be reached by TLS.
-pub(crate) fn certificates_for(host: &str) -> Option<PathBuf> {
-    if variable("DOCKER_TLS_VERIFY").is_some() {
-        return Some(certificate_dir());
+/// Returns the folder with the certificates for the daemon, if it is to be reached by TLS.
+pub(crate) fn certificates() -> Option<PathBuf> {
+    if let Some(context) = FOLLOWED.get() {
+        return context.certificates.clone();
     }
-    let context = context::current().ok()??;
-    context.certificates.filter(|_| context.host == host)
+    variable("DOCKER_TLS_VERIFY").map(|_| certificate_dir())
 }
 
 /// Returns Docker's directory for certificates.
@@ -30,10 +29,10 @@ pub(crate) async fn handshake(
     dir: &Path,
 ) -> Result<TlsStream<TcpStream>> {
     let servers = trust::Servers::InFiles(vec![dir.join("ca.pem")]);
-    let config = trust::client(
-        &servers,
-        Some((&dir.join("cert.pem"), &dir.join("key.pem"))),
-    );
+    let certificate = dir.join("cert.pem");
+    let key = dir.join("key.pem");
+    let has_own = certificate.exists() || key.exists();
+    let config = trust::client(&servers, has_own.then_some((&certificate, &key)));
     let connector = TlsConnector::from(Arc::new(config.map_err(anyhow::Error::msg)?));
     let name = address.rsplit_once(':').map_or(address, |(name, _)| name);
     let stream = connector
