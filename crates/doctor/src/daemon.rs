@@ -54,7 +54,7 @@ pub fn check_swarm(report: &mut Report, swarm: &swarm::Info, listing: Option<&an
         _ if error.contains("was removed from swarm") => report.problem(
             CHECK,
             "this node was removed from its swarm",
-            "run docker swarm leave, and join again",
+            "run docker swarm leave, with --force on a former manager, and join again",
         ),
         "error" => report.problem(
             CHECK,

@@ -25,7 +25,7 @@ const AT_ONCE: usize = 32;
 const LISTEN: &str = "0.0.0.0:2377";
 /// Clocks that differ by more make certificates and logs misleading.
 const MAX_SKEW_SECONDS: i64 = 60;
-const LEAVE: &str = "install Pontoon on it, and run docker swarm leave there, or curl -X POST --unix-socket /run/pontoon.sock localhost/swarm/leave";
+const LEAVE: &str = "run docker swarm leave there, with --force on a former manager. Without Pontoon on it, first run pontoon install";
 const BEHIND_NAT: &str = "behind NAT, first run pontoon swarm anywhere on";
 
 pub struct Add {

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use engine_types::container::Summary;
 use engine_types::pontoon::VolumeCopy;
-use engine_types::swarm::{Node, Task};
+use engine_types::swarm::{Node, Service, Task};
 use engine_types::system::Info;
 use futures_util::future::join_all;
 
 use super::logins::Login;
-use super::manager::{ELECTION, Manager, retry, wait};
+use super::manager::{ELECTION, Manager, address, retry, wait};
 use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
 use crate::protocol::{ApiCall, Request, release};
@@ -94,8 +94,13 @@ impl Leave {
         access: &Access,
     ) -> Result<(Remote, Node)> {
         let login = Login::named_or_here(host);
-        let (mut remote, _) = access.connect_as(&login).await?;
-        let info: Info = remote.get("/info").await?;
+        let connected = access.connect_as(&login).await;
+        let (mut remote, _) = connected
+            .map_err(|error| anyhow!("{error:#}. If it is gone for good, run pontoon node rm"))?;
+        let info: Info = remote
+            .get("/info")
+            .await
+            .context("Pontoon does not run on it")?;
         ensure!(
             release(&info.server_version).is_some(),
             "it runs Docker: drain it with docker node update, run docker swarm leave on it, and then pontoon node rm"
@@ -104,7 +109,9 @@ impl Leave {
             info.swarm.local_node_state != "inactive",
             "it is in no swarm: run pontoon install --undo on it or remove its package, and pontoon node rm if the swarm still lists it"
         );
-        let node = manager.node(&info.swarm.node_id).await?;
+        let mut nodes = manager.nodes().await?.into_iter();
+        let node = nodes.find(|node| node.id == info.swarm.node_id).context(
+"it is in another swarm, or was removed from this one. In that case, run docker swarm leave --force and pontoon install --undo on it")?;
         remote.ask(Request::CheckRemoval).await?;
         if !self.force {
             let running: Vec<Summary> = remote.get("/containers/json").await?;
@@ -126,11 +133,27 @@ impl Leave {
         let is_leaving = |task: &Task| hosts.iter().any(|(_, node)| node.id == task.node_id);
         let is_wanted = |task: &Task| ["ready", "running"].contains(&task.desired_state.as_str());
         let before: Vec<Task> = manager.get("/tasks").await?;
+        // After an earlier drain, a replacement may still wait for a node.
+        let is_homeless = |former: &Task| {
+            before.iter().any(|task| {
+                slot(task) == slot(former) && is_wanted(task) && task.node_id.is_empty()
+            })
+        };
         // The tasks of global services have no slot, and get no replacement.
-        let moving = before
+        let left = before
             .iter()
-            .filter(|task| is_leaving(task) && is_wanted(task) && task.slot > 0);
-        let slots = BTreeSet::from_iter(moving.map(|task| (&task.service_id, task.slot)));
+            .filter(|task| is_leaving(task) && task.slot > 0);
+        let slots = BTreeSet::from_iter(
+            left.filter(|task| is_wanted(task) || is_homeless(task))
+                .map(slot),
+        );
+        let services: Vec<Service> = manager.get("/services").await?;
+        let name_of = |id: &str| {
+            let service = services.iter().find(|service| service.id == id);
+            service
+                .map_or(id, |service| &service.spec.annotations.name)
+                .to_owned()
+        };
         for (remote, node) in hosts {
             check_interrupt()?;
             report(&remote.name, "move its tasks to other nodes");
@@ -140,14 +163,17 @@ impl Leave {
             let mut missing = slots.clone();
             let tasks: Vec<Task> = manager.get("/tasks").await?;
             for task in tasks.iter().filter(|task| task.status.state == "running") {
-                let service = &task.service_id;
                 ensure!(
-                    !is_leaving(task) || service.is_empty(),
-                    "a task of service {service} has not stopped"
+                    !is_leaving(task) || task.service_id.is_empty(),
+                    "a task of service {} has not stopped",
+                    name_of(&task.service_id)
                 );
-                missing.retain(|slot| *slot != (service, task.slot) || !is_wanted(task));
+                if is_wanted(task) {
+                    missing.remove(&slot(task));
+                }
             }
-            if let Some((service, _)) = missing.first() {
+            if let Some((id, _)) = missing.first() {
+                let service = name_of(id);
                 bail!(
                     "a task of service {service} runs on no other node: see docker service ps {service}"
                 );
@@ -176,6 +202,10 @@ impl Leave {
         manager.forget(id).await?;
         uninstall(remote).await
     }
+}
+
+fn slot(task: &Task) -> (String, i64) {
+    (task.service_id.clone(), task.slot)
 }
 
 /// Says what would end for good, or lose its data. All arguments are of one node.
@@ -230,7 +260,10 @@ async fn demote(manager: &Manager, name: &str, id: &str, timeout: Duration) -> R
     if manager.node(id).await?.manager_status.is_none() {
         return Ok(());
     }
-    report(name, "become a worker");
+    report(
+        name,
+        "become a worker. If a Docker context names this host, give it another manager with docker context update",
+    );
     manager.set(id, "Role", "worker").await?;
     wait(timeout, async || {
         let node = manager.node(id).await?;
@@ -261,7 +294,7 @@ async fn end_swarm(hosts: &mut [(Remote, Node)]) -> Result<()> {
     Ok(())
 }
 
-/// Removes a node that is gone for good, by its host name or id.
+/// Removes a node that is gone for good, by its host name, address or id.
 pub async fn remove_node(
     manager: &str,
     name: &str,
@@ -272,7 +305,11 @@ pub async fn remove_node(
     let remove = async {
         manager.membership().await.context(Manager::ADVICE)?;
         let mut nodes = manager.nodes().await?;
-        nodes.retain(|node| node.id == name || node.description.hostname == name);
+        // The other verbs take a login.
+        let name = name.split_once('@').map_or(name, |(_, host)| host);
+        nodes.retain(|node| {
+            node.id == name || node.description.hostname == name || address(node) == name
+        });
         let node = match &nodes[..] {
             [node] => node,
             [] => bail!("the swarm has no node {name}"),

@@ -59,7 +59,7 @@ pub fn command() -> Command {
             "Remove a node that is gone for good.\n\n\
              The node has to be down. A manager is demoted first, which needs a quorum of the others.",
         )
-        .arg(Arg::new("name").required(true).value_name("NODE").help("Host name or id of the node"));
+        .arg(Arg::new("name").required(true).value_name("NODE").help("Host name, address or id of the node"));
     let manager = host_arg().help("Manager to ask: unix:///path, tcp://host:port or ssh://user@host [default: this host's daemon, or else that of Docker's context]");
     let over_ssh = |command: Command| command.arg(&manager).args(ssh_args()).arg(timeout_arg());
     Command::new("node")

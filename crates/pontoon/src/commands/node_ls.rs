@@ -37,11 +37,16 @@ struct Member {
 
 impl From<Node> for Member {
     fn from(node: Node) -> Self {
+        // A manager's status changes only a while after the others have lost it.
+        let mut state = node.status.state.clone();
+        if state == "ready" && node.manager_status.is_some() && !node.is_reachable_manager() {
+            state = "unreachable".into();
+        }
         Self {
             address: install::nodes::address(&node),
             id: node.id,
             name: node.description.hostname,
-            state: node.status.state,
+            state,
             availability: node.spec.availability,
             role: node.spec.role,
             engine: node.description.engine.engine_version,

@@ -217,6 +217,16 @@ fn nodes_leave_by_the_context_that_init_has_created() {
         h2.ok("docker ps -qf name=db | wc -l")
     });
 
+    // As after a command that was killed.
+    h1.ok("docker node update --availability drain h2");
+    wait_until(60, "db waits for a node", || {
+        h1.ok("docker service ps db").contains("no suitable node")
+    });
+    assert!(
+        node(format!("leave --timeout 5s {}", h2.addr), 1)
+            .contains("service db runs on no other node")
+    );
+
     h1.ok("docker service rm db");
     node(format!("leave {}", h2.addr), 0);
     assert_eq!(h1.ok("docker service ls --format {{.Replicas}}"), "3/3");
@@ -229,7 +239,7 @@ fn nodes_leave_by_the_context_that_init_has_created() {
     });
     m3.ok("pontoon install --undo");
     wait_until(90, "h3 is down", || h1.ok(NODES).contains("h3 Down"));
-    node("rm h3".into(), 0);
+    node(format!("rm admin@{}", h3.addr), 0);
     assert_eq!(h1.ok(NODES), "h1 Ready Active Leader");
     assert!(node(format!("leave {}", h1.addr), 1).contains("the swarm would end"));
     node(format!("leave --force {}", h1.addr), 0);
