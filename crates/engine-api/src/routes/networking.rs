@@ -37,8 +37,11 @@ impl FromRef<Api> for Networking {
 
 impl Networking {
     pub(super) fn mesh(&self) -> Result<&mesh::Mesh> {
-        let missing =
-            || Error::unavailable("this host is in no mesh: start the daemon with --mesh");
+        let missing = || {
+            Error::unavailable(
+                "this host is in no mesh: start the daemon with --mesh, or run pontoon mesh add",
+            )
+        };
         self.mesh.as_ref().ok_or_else(missing)
     }
 }

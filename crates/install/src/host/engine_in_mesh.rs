@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use beside_docker::name_of;
+use encodings::percent;
 use engine_types::container::Summary;
 use engine_types::network;
 use engine_types::pontoon::MeshHost;
@@ -166,11 +167,13 @@ pub(crate) async fn check_leaving(
     connections(force).await
 }
 
-/// Returns the names of the containers on the mesh's networks, each with a network's id. Fails if there are any, unless forced.
+/// Returns the names of the containers on the mesh's networks, each with that of a network. Fails if there are any, unless forced.
 async fn connections(force: bool) -> Result<Vec<(String, String)>> {
     let daemon = api_client::local_daemon();
     let networks: Vec<network::Inspect> = get(&daemon, "/networks").await?;
     let containers: Vec<Summary> = get(&daemon, "/containers/json?all=1").await?;
+    // A host that is out of its mesh does not list the mesh's networks.
+    let is_out = hosts().await.is_ok_and(|listed| listed.is_empty());
     let mut found = Vec::new();
     for container in &containers {
         let settings = container.network_settings.iter();
@@ -180,12 +183,9 @@ async fn connections(force: bool) -> Result<Vec<(String, String)>> {
             let is_meant = |network: &&network::Inspect| {
                 network.id == *id || (id.is_empty() && network.name == *name)
             };
-            if let Some(network) = networks
-                .iter()
-                .filter(is_meant)
-                .find(|network| network.scope == "global")
-            {
-                found.push((name_of(container).to_owned(), network.id.clone()));
+            let listed = networks.iter().find(is_meant);
+            if listed.map_or(is_out, |network| network.scope == "global") {
+                found.push((name_of(container).to_owned(), name.clone()));
             }
         }
     }
@@ -200,19 +200,24 @@ async fn connections(force: bool) -> Result<Vec<(String, String)>> {
 
 /// The engine and its containers stay. It also finishes what an earlier call has begun.
 pub(crate) async fn leave(settings: &MeshSettings, force: bool, report: fn(String)) -> Result<()> {
-    for (name, network) in check_leaving(settings, force).await? {
-        report(format!(
-            "warning: container {name} loses a network of the mesh"
-        ));
-        let path = format!("/networks/{network}/disconnect");
-        ask(ApiCall::post(&path, &json!({"Container": name}))).await?;
-    }
+    let connected = check_leaving(settings, force).await?;
     let mut journal = Journal::new(report);
     if !settings.hosts.is_empty() {
         let mut keys = settings.read_file()?;
         keys.remove(HOSTS_KEY);
         keys.remove(PASSWORD_KEY);
         journal.apply(&[Step::Write(vec![settings.file_with(keys)])])?;
+    }
+    for (name, network) in connected {
+        report(format!(
+            "warning: container {name} loses the network {network}"
+        ));
+        let path = format!("/networks/{}/disconnect", percent::encode(&network));
+        ask(ApiCall::post(
+            &path,
+            &json!({"Container": name, "Force": true}),
+        ))
+        .await?;
     }
     if Path::new(PASSWORD).exists() {
         journal.apply(&[Step::Remove(vec![PASSWORD.into()])])?;

@@ -70,9 +70,13 @@ impl File {
         let write = || {
             disk::create_dirs(self.path.parent().unwrap_or(&self.path), 0o755)?;
             disk::replace_file(&self.path, &self.bytes, self.mode, Survives::PowerCut)?;
-            self.owner.map_or(Ok(()), |(user, group)| {
-                chown(&self.path, Some(user), Some(group))
-            })
+            let written = self.path.metadata()?;
+            match self.owner {
+                Some((user, group)) if (user, group) != (written.uid(), written.gid()) => {
+                    chown(&self.path, Some(user), Some(group))
+                }
+                _ => Ok(()),
+            }
         };
         write().with_context(|| format!("cannot write {}", self.path.display()))
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use engine_types::pontoon::{MeshHost, MeshHostState};
 use futures_util::future::join_all;
 use serde_json::from_value;
@@ -318,7 +318,12 @@ pub async fn leave_mesh(hosts: &[String], force: bool, access: &Access) -> Resul
     let mut remotes = Vec::new();
     let leave = async {
         for host in hosts {
-            remotes.push(connect(host, access).await.context(host.clone())?);
+            let connected = connect(host, access).await;
+            remotes.push(connected.map_err(|error| {
+                anyhow!(
+                    "{host}: {error:#}. If it is gone for good, run pontoon mesh rm on another host"
+                )
+            })?);
         }
         // A host that has to stay may need the others as relays.
         if remotes.len() > 1 && !force {

@@ -30,7 +30,7 @@ pub fn local_host_arg() -> Arg {
 pub fn scope_args() -> [Arg; 2] {
     let flag = |name| Arg::new(name).long(name).action(ArgAction::SetTrue);
     [
-        flag("all-hosts").help("Cover all hosts of the swarm or mesh, and fail if this daemon cannot ask them [default: on a manager, and beside Docker]"),
+        flag("all-hosts").help("Cover all hosts of the swarm or mesh that answer. It needs a manager, or a host of a mesh [default: on a manager, and beside Docker]"),
         flag("mesh").help("Like --all-hosts, but only in a mesh"),
     ]
 }

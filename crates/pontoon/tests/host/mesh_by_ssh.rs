@@ -50,6 +50,13 @@ fn engines_join_a_mesh_and_leave_it_with_their_own_settings() {
     );
     assert_eq!(settings(), before);
     assert_eq!(m2.footprint(), untouched);
+    // Without the command, the host takes its changes back by itself.
+    m1.ok("pontoon mesh add localhost --via 198.18.1.99 --password-file /etc/machine-id >/said 2>&1 &
+         timeout 60 sh -c 'until grep -q \"wait until\" /said; do sleep 0.1; done' && grep mesh /settings && kill -9 $!");
+    eventually_eq(60, before.clone(), settings);
+    wait_until(60, "the agent has ended", || {
+        m1.sh("pgrep -f 'node [a]gent'").status == 1
+    });
 
     m1.ok(&format!(
         "pontoon {add} --engine && pontoon network create net && pontoon network expose net"
@@ -101,5 +108,25 @@ fn engines_join_a_mesh_and_leave_it_with_their_own_settings() {
             .status
             == 0
     });
+    // A host that was removed must not bring its containers back by leaving and joining.
+    m2.ok("systemctl stop pontoon.socket pontoon");
+    wait_until(60, "h2 is removed", || {
+        m1.sh("pontoon mesh rm h2").status == 0
+    });
+    m2.ok("systemctl start pontoon");
+    wait_until(60, "doctor names the removal", || {
+        m2.sh("pontoon doctor").stdout.contains("--mesh is waiting")
+    });
+    assert!(refusal(&add).contains("it stays out of its mesh"));
+    let leave = format!("mesh leave {}", h2.addr);
+    assert!(refusal(&leave).contains("on the mesh: db"));
+    m2.ok("mount --bind -o ro /etc/docker /etc/docker");
+    assert!(refusal(&format!("{leave} --force")).contains("Read-only"));
+    h2.ok(&format!("docker exec db ip address | grep {db}"));
+    m2.ok("umount /etc/docker");
+    m1.ok(&format!("pontoon {leave} --force && pontoon {add}"));
+    h2.ok(&format!(
+        "docker exec db ip address >/dev/null && ! docker exec db ip address | grep {db}"
+    ));
     lab.assert_clean();
 }
