@@ -14,9 +14,8 @@ use serde_json::{Map, Value, json};
 
 use super::beside_docker::UNHEARD;
 use super::files::File;
-use super::steps::{Journal, Step, remove_folders};
+use super::steps::{Journal, Step, check_restart, is_running, remove_folders};
 use super::versions::numbers;
-use super::{check_restart, is_running};
 use crate::protocol::{ApiCall, Membership, ask, get, release};
 
 const HOSTS_KEY: &str = "mesh";

@@ -21,8 +21,8 @@ pub(crate) use self::files::OWN_PROGRAM;
 pub use self::files::{Manual, stage};
 use self::files::{PREFIX, PROGRAM};
 use self::steps::DOCKERS_SOCKET;
-pub(crate) use self::steps::SERVICE;
-pub use self::steps::{Journal, Step};
+pub use self::steps::{Journal, Step, is_running};
+pub(crate) use self::steps::{SERVICE, check_restart};
 pub(crate) use self::versions::{refuse_downgrade, runs_this_program};
 use crate::run::{is_installed, run};
 
@@ -36,10 +36,6 @@ pub fn has_docker() -> bool {
 
 pub fn has_unit() -> bool {
     !property(SERVICE, "FragmentPath").is_empty()
-}
-
-pub fn is_running() -> bool {
-    !["", "0"].contains(&property(SERVICE, "MainPID").as_str())
 }
 
 /// Returns the unit's file, if the administrator has written one.
@@ -70,14 +66,6 @@ fn check_host() -> Result<()> {
     if let Some(format) = packages::own_format() {
         bail!("Pontoon is installed as a .{format} package here: upgrade or remove that package");
     }
-    Ok(())
-}
-
-pub(crate) fn check_restart() -> Result<()> {
-    ensure!(
-        property(SERVICE, "KillMode") == "process",
-        "a restart would end the containers: give {SERVICE} KillMode=process first"
-    );
     Ok(())
 }
 

@@ -205,6 +205,18 @@ pub fn start([socket, service]: [&str; 2], arguments: &[&str]) -> Result<()> {
     })
 }
 
+pub fn is_running() -> bool {
+    !["", "0"].contains(&property(SERVICE, "MainPID").as_str())
+}
+
+pub(crate) fn check_restart() -> Result<()> {
+    ensure!(
+        property(SERVICE, "KillMode") == "process",
+        "a restart would end the containers: give {SERVICE} KillMode=process first"
+    );
+    Ok(())
+}
+
 fn stop() -> Result<()> {
     let is_listening = property(SOCKET, "ActiveState") == "active";
     let sockets = property(SOCKET, "Listen");
