@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 use crate::ca::{Identity, MANAGER};
 use crate::rpc::{status_text, with_deadline};
-use crate::tls::dial::connect;
+use crate::tls::dial::connect_lasting;
 
 /// Messages that wait for one manager. Raft sends again what does not fit.
 const QUEUE: usize = 512;
@@ -71,7 +71,7 @@ impl Peers {
             .is_some_and(|link| link.reachable)
     }
 
-    /// Returns a channel to a manager. It is shared until it breaks.
+    /// Returns a channel to a manager. It is shared until a call fails.
     pub async fn channel(&self, raft_id: u64) -> Result<Channel, Status> {
         let open = self.links().get(&raft_id).and_then(|l| l.channel.clone());
         if let Some(channel) = open {
@@ -81,8 +81,10 @@ impl Peers {
         let member = members
             .get(&raft_id)
             .ok_or_else(|| Status::unavailable("the manager is not a member any more"))?;
-        let client = self.0.identity.live.get().client.clone();
-        let channel = connect(&member.addr, client, MANAGER).await?;
+        // With an external store, a follower sends nothing that would show it that a manager has restarted.
+        let live = self.0.identity.live.clone();
+        let channel =
+            connect_lasting(&member.addr, move || live.get().client.clone(), MANAGER).await?;
         self.links().entry(raft_id).or_default().channel = Some(channel.clone());
         Ok(channel)
     }

@@ -30,9 +30,32 @@ pub(crate) async fn connect(
     tls: Arc<ClientConfig>,
     name: &'static str,
 ) -> Result<Channel, Status> {
+    channel(addr, dial(addr, tls, name).await?).await
+}
+
+/// Like [`connect`], for a channel that is kept while it is idle. A call opens a new connection if the last one has ended.
+pub(crate) async fn connect_lasting(
+    addr: &str,
+    tls: impl Fn() -> Arc<ClientConfig> + Send + 'static,
+    name: &'static str,
+) -> Result<Channel, Status> {
+    let first = dial(addr, tls(), name).await?;
+    let target = addr.to_owned();
+    channel_with(addr, first, move || {
+        let target = target.clone();
+        let tls = tls();
+        async move { dial(&target, tls, name).await }
+    })
+    .await
+}
+
+async fn dial(
+    addr: &str,
+    tls: Arc<ClientConfig>,
+    name: &'static str,
+) -> Result<TlsStream<TcpStream>, Status> {
     let tcp = connect_tcp(Route::to(addr));
-    let io = within_deadline(addr, async { handshake(tcp.await?, tls, name).await }).await?;
-    channel(addr, io).await
+    within_deadline(addr, async { handshake(tcp.await?, tls, name).await }).await
 }
 
 /// Limits the time for connecting to `addr`.
@@ -45,17 +68,37 @@ pub(crate) async fn within_deadline<T>(
         .map_err(|_| unavailable(format!("Error while dialing: dial tcp {addr}: i/o timeout")))?
 }
 
+/// The channel uses this connection only: when it breaks, the session that uses it ends too.
 pub(crate) async fn channel(addr: &str, io: TlsStream<TcpStream>) -> Result<Channel, Status> {
+    channel_with(addr, io, || async {
+        Err(Status::unavailable("the connection is closed"))
+    })
+    .await
+}
+
+async fn channel_with<F>(
+    addr: &str,
+    first: TlsStream<TcpStream>,
+    next: impl Fn() -> F + Send + 'static,
+) -> Result<Channel, Status>
+where
+    F: Future<Output = Result<TlsStream<TcpStream>, Status>> + Send + 'static,
+{
     let endpoint = Endpoint::from_shared(format!("https://{addr}"))
         .map_err(|error| Status::invalid_argument(format!("address {addr}: {error}")))?
         .tcp_nodelay(true);
-    // The channel uses this connection only: when it breaks, the session that uses it ends too.
-    let mut first = Some(io);
+    let mut first = Some(first);
     let connector = tower::service_fn(move |_: Uri| {
-        let io = first.take().ok_or_else(|| {
-            std::io::Error::new(ErrorKind::ConnectionReset, "the connection is closed")
-        });
-        std::future::ready(io.map(TokioIo::new))
+        let io = first.take().ok_or_else(&next);
+        async move {
+            let io = match io {
+                Ok(first) => Ok(first),
+                Err(next) => next.await,
+            };
+            let reset =
+                |status: Status| std::io::Error::new(ErrorKind::ConnectionReset, status.message());
+            io.map(TokioIo::new).map_err(reset)
+        }
     });
     endpoint
         .connect_with_connector(connector)

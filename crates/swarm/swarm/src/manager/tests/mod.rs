@@ -24,7 +24,7 @@ use crate::ca::root::{Request, RootCa};
 use crate::ca::{CA, MANAGER, WORKER};
 use crate::leader::certificates::sign;
 use crate::tls;
-use crate::tls::dial::connect;
+use crate::tls::dial::{connect, connect_lasting};
 
 const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
@@ -128,6 +128,51 @@ fn beat(session_id: &str) -> pb::HeartbeatRequest {
 fn denied(status: &Status) -> &str {
     assert_eq!(status.code(), Code::PermissionDenied);
     status.message()
+}
+
+/// On one thread, all tasks of a connection have ended before its peer sees the end.
+#[tokio::test]
+async fn the_first_call_after_a_managers_restart_gets_a_new_connection() {
+    use tokio::io::{AsyncWriteExt as _, copy, copy_bidirectional, sink};
+    use tokio::net::{TcpListener, TcpStream};
+
+    let swarm = Swarm::new().await;
+    let listener = TcpListener::bind(LOOPBACK).await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let relay = async |client: &mut TcpStream| {
+        let mut manager = TcpStream::connect(swarm.addr()).await.unwrap();
+        copy_bidirectional(client, &mut manager).await
+    };
+    let call = async |channel: &Channel| {
+        let mut client = CaClient::new(channel.clone());
+        client
+            .get_root_ca_certificate(pb::GetRootCaCertificateRequest {})
+            .await
+            .unwrap();
+    };
+    let tls = swarm.identity.live.get().client.clone();
+    let mut first = None;
+    let serve_first = async { relay(first.insert(listener.accept().await.unwrap().0)).await };
+    let open = async {
+        let channel = connect_lasting(&address, move || tls.clone(), MANAGER)
+            .await
+            .unwrap();
+        call(&channel).await;
+        channel
+    };
+    let channel = tokio::select! {
+        channel = open => channel,
+        ended = serve_first => panic!("{ended:?}"),
+    };
+    // The client has noticed the end when it closes its side too.
+    let mut first = first.unwrap();
+    first.shutdown().await.unwrap();
+    let _ = copy(&mut first, &mut sink()).await;
+
+    tokio::select! {
+        () = call(&channel) => {}
+        ended = async { relay(&mut listener.accept().await.unwrap().0).await } => panic!("{ended:?}"),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
