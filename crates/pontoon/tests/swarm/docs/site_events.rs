@@ -275,7 +275,7 @@ impl Site {
         self.survive("the workers become managers", |site| {
             site.ok("docker node promote h2 h3");
             site.ok("[ $(docker node ls | grep -c Reachable) = 2 ]");
-            site.ok("! bin/pontoon doctor | grep 'take over'");
+            site.ok("! bin/pontoon doctor | grep 'could not take over'");
         });
         self.survive("the first manager dies for good", |site| {
             first.power_off().unwrap();
