@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use admission::{Clients, Limit, Strangers};
 use anyhow::{Context as _, Result, bail, ensure};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use retry::Backoff;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -206,6 +208,19 @@ pub async fn consult<T: DeserializeOwned>(
         request(node, host, &Message::Ask(question)).await?
     };
     Ok(serde_json::from_value(reply.map_err(anyhow::Error::msg)?)?)
+}
+
+/// Whether one of these hosts answers now. A host counts as connected for a while after its packets have stopped.
+pub async fn any_answers(node: &Node, hosts: impl IntoIterator<Item = HostId>) -> bool {
+    let harmless = Message::Ask(json!(Question::Needs(String::new())));
+    let requests = hosts.into_iter().map(|host| request(node, host, &harmless));
+    let mut replies = FuturesUnordered::from_iter(requests);
+    while let Some(reply) = replies.next().await {
+        if reply.is_ok() {
+            return true;
+        }
+    }
+    false
 }
 
 async fn request(node: &Node, host: HostId, question: &Message) -> Result<Result<Value, String>> {

@@ -20,7 +20,7 @@ use tracing::warn;
 use crate::absence::Absence;
 use crate::address::address;
 use crate::answers::Question;
-use crate::connections::consult;
+use crate::connections::{any_answers, consult};
 use crate::control_plane::{Attached, MeshControlPlane, networks_of};
 use crate::local::{Containers, Local};
 use crate::machine::Machine;
@@ -244,22 +244,23 @@ impl Mesh {
         } = self.running()?;
         let mut connected = node.connected();
         connected.retain(|id| node.records().takes_questions(*id));
+        let answered = timeout(FAREWELL, any_answers(&node, connected.clone())).await;
         // Otherwise this host would join as a new one.
         self.task.lock().await.shutdown().await;
         if let Some(gossip) = data_path.gossip.lock().await.take() {
             gossip.leave().await;
-        }
-        if connected.is_empty() && node.records().members().count() > 1 {
-            return Err(Error::unavailable(format!(
-                "no other host has heard of it: run pontoon mesh rm {} on one of them",
-                node.id
-            )));
         }
         // Each host closes its tunnel to this one at once, so the replies may be lost.
         let told = connected
             .into_iter()
             .map(|host| consult::<bool>(&node, host, &Question::Leave));
         let _ = timeout(FAREWELL, join_all(told)).await;
+        if answered != Ok(true) && node.records().members().count() > 1 {
+            return Err(Error::unavailable(format!(
+                "no other host has heard of it: run pontoon mesh rm {} on one of them",
+                node.id
+            )));
+        }
         Ok(())
     }
 

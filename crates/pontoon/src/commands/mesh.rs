@@ -170,6 +170,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         }
         Some(("rm", matches)) => {
             let name = matches.get_one::<String>("name").map_or("", String::as_str);
+            ensure!(!name.is_empty(), "the host's name is empty");
             let path = format!("/pontoon/mesh/{}", percent::encode(name));
             request(matches, "DELETE", &path)?;
             println!("{name}");

@@ -128,5 +128,14 @@ fn engines_join_a_mesh_and_leave_it_with_their_own_settings() {
     h2.ok(&format!(
         "docker exec db ip address >/dev/null && ! docker exec db ip address | grep {db}"
     ));
+
+    // The other host still counts as connected.
+    h1.ok("iptables -t raw -A PREROUTING -i eth0 -p udp -j DROP && iptables -t raw -A PREROUTING -p tcp --dport 6783 -j DROP && iptables -t raw -A PREROUTING -p tcp --sport 6783 -j DROP");
+    let said = m1.ok(&format!("pontoon {leave} 2>&1"));
+    assert!(said.contains("no other host has heard of it"), "{said}");
+    h1.ok("iptables -t raw -F PREROUTING");
+    wait_until(60, "h2 is removed again", || {
+        m1.sh("pontoon mesh rm h2").status == 0
+    });
     lab.assert_clean();
 }
