@@ -175,6 +175,10 @@ impl Agent {
                 self.lock()?;
                 self.plan_removal()?;
             }
+            Request::HasFiles(folder) => {
+                let entries = std::fs::read_dir(folder);
+                return Ok(json!(entries.is_ok_and(|mut all| all.next().is_some())));
+            }
             Request::Remove => Journal::new(progress).apply(&self.plan_removal()?)?,
             Request::UpgradePackage { format, length } => {
                 // All of it is read first: what stayed in the pipe would be taken for requests.

@@ -1,7 +1,7 @@
 //! `pontoon node leave` and `rm`. Every host is checked before the first one changes.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use engine_types::container::Summary;
@@ -15,6 +15,9 @@ use super::manager::{ELECTION, Manager, address, retry, wait};
 use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
 use crate::protocol::{ApiCall, Request, release};
+
+/// A task replaces another once it has run for this long, as by default in `docker service update`.
+const MONITOR: Duration = Duration::from_secs(5);
 
 pub struct Leave {
     pub hosts: Vec<String>,
@@ -61,6 +64,9 @@ impl Leave {
         }
         if hosts.iter().any(|(_, node)| node.manager_status.is_some()) {
             manager.check_quorum().await?;
+        }
+        if !self.force {
+            check_global_services(manager, hosts).await?;
         }
 
         // All are drained first, so that no task moves twice.
@@ -117,12 +123,23 @@ impl Leave {
             let running: Vec<Summary> = remote.get("/containers/json").await?;
             let mut tasks: Vec<Task> = manager.get("/tasks").await?;
             tasks.retain(|task| task.node_id == node.id);
+            let services: Vec<Service> = manager.get("/services").await?;
+            let mut found = Vec::new();
+            for (service, folder) in idle_folders(&services, &tasks) {
+                let has_files = remote.ask(Request::HasFiles(folder.into())).await?;
+                if serde_json::from_value(has_files)? {
+                    found.push(format!(
+                        "{service} may have data in {folder}, which would stay behind"
+                    ));
+                }
+            }
             let mut copies: Vec<VolumeCopy> = manager.get("/pontoon/volumes").await?;
             copies.retain(|copy| copy.node_id == node.id);
-            let obstacles = obstacles(&running, &tasks, &copies).join("; ");
+            found.extend(obstacles(&running, &tasks, &copies));
             ensure!(
-                obstacles.is_empty(),
-                "{obstacles}: add --force to leave anyway"
+                found.is_empty(),
+                "{}: add --force to leave anyway",
+                found.join("; ")
             );
         }
         Ok((remote, node))
@@ -130,24 +147,21 @@ impl Leave {
 
     /// Waits until the tasks have ended, and their services have replaced them.
     async fn drain(&self, manager: &Manager, hosts: &[(Remote, Node)]) -> Result<()> {
-        let is_leaving = |task: &Task| hosts.iter().any(|(_, node)| node.id == task.node_id);
-        let is_wanted = |task: &Task| ["ready", "running"].contains(&task.desired_state.as_str());
         let before: Vec<Task> = manager.get("/tasks").await?;
-        // After an earlier drain, a replacement may still wait for a node.
-        let is_homeless = |former: &Task| {
-            before.iter().any(|task| {
-                slot(task) == slot(former) && is_wanted(task) && task.node_id.is_empty()
-            })
-        };
-        // The tasks of global services have no slot, and get no replacement.
-        let left = before
-            .iter()
-            .filter(|task| is_leaving(task) && task.slot > 0);
-        let slots = BTreeSet::from_iter(
-            left.filter(|task| is_wanted(task) || is_homeless(task))
-                .map(slot),
-        );
         let services: Vec<Service> = manager.get("/services").await?;
+        // Former tasks count too: after an earlier drain, a replacement may still wait for a node, or fail.
+        let mut slots = BTreeSet::new();
+        for task in before.iter().filter(|task| is_on(hosts, task)) {
+            let is_replica = services.iter().any(|service| {
+                service.id == task.service_id && service.spec.mode.replicated.is_some()
+            });
+            let is_needed = before
+                .iter()
+                .any(|other| slot(other) == slot(task) && is_wanted(other));
+            if is_replica && is_needed {
+                slots.insert(slot(task));
+            }
+        }
         let name_of = |id: &str| {
             let service = services.iter().find(|service| service.id == id);
             service
@@ -159,23 +173,27 @@ impl Leave {
             report(&remote.name, "move its tasks to other nodes");
             manager.set(&node.id, "Availability", "drain").await?;
         }
-        let moved = wait(self.timeout, async || {
+        let mut first_seen = BTreeMap::new();
+        let moved = wait(self.timeout + MONITOR, async || {
             let mut missing = slots.clone();
             let tasks: Vec<Task> = manager.get("/tasks").await?;
-            for task in tasks.iter().filter(|task| task.status.state == "running") {
+            for task in tasks.iter().filter(|task| is_running(task)) {
                 ensure!(
-                    !is_leaving(task) || task.service_id.is_empty(),
+                    !is_on(hosts, task) || task.service_id.is_empty(),
                     "a task of service {} has not stopped",
                     name_of(&task.service_id)
                 );
-                if is_wanted(task) {
+                let since = first_seen
+                    .entry(task.id.clone())
+                    .or_insert_with(Instant::now);
+                if is_wanted(task) && since.elapsed() >= MONITOR {
                     missing.remove(&slot(task));
                 }
             }
             if let Some((id, _)) = missing.first() {
                 let service = name_of(id);
                 bail!(
-                    "a task of service {service} runs on no other node: see docker service ps {service}"
+                    "a task of service {service} runs on no other node, or fails there: see docker service ps {service}"
                 );
             }
             Ok(())
@@ -206,6 +224,69 @@ impl Leave {
 
 fn slot(task: &Task) -> (String, i64) {
     (task.service_id.clone(), task.slot)
+}
+
+fn is_on(hosts: &[(Remote, Node)], task: &Task) -> bool {
+    hosts.iter().any(|(_, node)| node.id == task.node_id)
+}
+
+fn is_wanted(task: &Task) -> bool {
+    ["ready", "running"].contains(&task.desired_state.as_str())
+}
+
+fn is_running(task: &Task) -> bool {
+    task.status.state == "running"
+}
+
+/// A global service's task gets no replacement, so another node has to run one already.
+async fn check_global_services(manager: &Manager, hosts: &[(Remote, Node)]) -> Result<()> {
+    let services: Vec<Service> = manager.get("/services").await?;
+    let tasks: Vec<Task> = manager.get("/tasks").await?;
+    for service in services.iter().filter(|one| one.spec.mode.global.is_some()) {
+        let own = || tasks.iter().filter(|task| task.service_id == service.id);
+        // A node that is drained already has only former tasks.
+        let has_run_here = own().any(|task| is_on(hosts, task));
+        let runs_elsewhere =
+            own().any(|task| !is_on(hosts, task) && is_wanted(task) && is_running(task));
+        ensure!(
+            runs_elsewhere || !has_run_here,
+            "no host was changed, because the global service {} runs on no other node: add --force to leave anyway",
+            service.spec.annotations.name
+        );
+    }
+    Ok(())
+}
+
+/// Returns the names of the replicated services that do not run on the node of these tasks, each with a folder
+/// that it may write to. Scaling down deletes the record of where a replica has run.
+fn idle_folders<'a>(services: &'a [Service], tasks: &[Task]) -> Vec<(&'a str, &'a str)> {
+    let mut found = Vec::new();
+    for service in services {
+        let spec = &service.spec;
+        let mut own = tasks.iter().filter(|task| task.service_id == service.id);
+        if spec.mode.replicated.is_none() || own.any(is_running) {
+            continue;
+        }
+        let container = spec.task_template.container_spec.iter();
+        for mount in container.flat_map(|one| one.mounts.iter().flatten()) {
+            if mount.r#type == "bind" && !mount.read_only && !is_socket(&mount.source) {
+                found.push((spec.annotations.name.as_str(), fixed_part(&mount.source)));
+            }
+        }
+    }
+    found
+}
+
+/// Returns the folder above the first template in `path`, or all of a path that has none.
+fn fixed_part(path: &str) -> &str {
+    match path.split_once("{{") {
+        Some((start, _)) => start.trim_end_matches(|letter| letter != '/'),
+        None => path,
+    }
+}
+
+fn is_socket(path: &str) -> bool {
+    path.ends_with(".sock")
 }
 
 /// Says what would end for good, or lose its data. All arguments are of one node.
@@ -244,7 +325,7 @@ fn obstacles(running: &[Summary], tasks: &[Task], copies: &[VolumeCopy]) -> Vec<
         for mount in container.mounts.iter().flatten().filter(|mount| mount.rw) {
             let place = match mount.r#type.as_str() {
                 "volume" if mount.driver == "local" => &mount.name,
-                "bind" if is_replica && !mount.source.ends_with(".sock") => &mount.source,
+                "bind" if is_replica && !is_socket(&mount.source) => &mount.source,
                 _ => continue,
             };
             let copy = copies.iter().find(|copy| copy.name == *place);

@@ -86,6 +86,28 @@ fn listed_release(node: &swarm::Node) -> Option<&str> {
     release(&node.description.engine.engine_version)
 }
 
+/// A host that has left and joined again is listed twice, so the command would log in to it twice.
+fn check_former_entries(nodes: &[swarm::Node]) -> Result<()> {
+    for node in nodes {
+        // Nobody logs in to a node that ran Docker.
+        if node.status.state != "down" || listed_release(node).is_none() {
+            continue;
+        }
+        let name = &node.description.hostname;
+        let is_successor = |other: &swarm::Node| {
+            other.status.state == "ready"
+                && other.description.hostname == *name
+                && address(other) == address(node)
+        };
+        ensure!(
+            !nodes.iter().any(is_successor),
+            "no node was changed, because {name} is listed twice. If it has joined again, run: pontoon node rm {}",
+            node.id
+        );
+    }
+    Ok(())
+}
+
 impl Upgrade {
     pub async fn run(&self, access: &Access) -> Result<()> {
         let manager = Manager::open(&self.manager, access).await?;
@@ -154,7 +176,9 @@ impl Upgrade {
             return Ok(self.hosts.iter().map(|host| Login::named(host)).collect());
         }
         let mut hosts = Vec::new();
-        for node in manager.nodes().await? {
+        let nodes = manager.nodes().await?;
+        check_former_entries(&nodes)?;
+        for node in nodes {
             let is_asked = node.id == own.node_id;
             if listed_release(&node).is_none() {
                 report(

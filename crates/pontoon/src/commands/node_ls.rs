@@ -95,8 +95,9 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
     let host = client::host(matches)?;
     let body = api_client::ask(&host, "GET", &path, TIMEOUT).await?;
     let nodes: Vec<PathListing> = serde_json::from_slice(&body)?;
-    let is_off = |node: &PathListing| node.switch.phase == Phase::Off && node.error.is_empty();
-    let has_paths = !nodes.iter().all(is_off);
+    // A node that cannot be asked says nothing about the switch.
+    let has_answer = nodes.iter().any(|node| node.error.is_empty());
+    let has_paths = !has_answer || nodes.iter().any(|node| node.switch.phase != Phase::Off);
     let mut members = Vec::new();
     if !matches.contains_id("node") && (!has_paths || wants_json(matches)) {
         // Paths need no quorum.

@@ -38,8 +38,11 @@ impl Admin {
     }
 
     fn line(&self, program: &Path, arguments: &str) -> String {
+        // Only a host without a daemon follows its contexts.
+        let has_daemon = self.0.socket().exists();
+        let unset = if has_daemon { "" } else { "-u DOCKER_HOST" };
         format!(
-            "env -u DOCKER_HOST DOCKER_CONFIG={dir}/docker XDG_STATE_HOME={dir}/state {} node {arguments} -o User=admin -o IdentityFile={dir}/key -o UserKnownHostsFile={dir}/known -o StrictHostKeyChecking=accept-new",
+            "env {unset} DOCKER_CONFIG={dir}/docker XDG_STATE_HOME={dir}/state {} node {arguments} -o User=admin -o IdentityFile={dir}/key -o UserKnownHostsFile={dir}/known -o StrictHostKeyChecking=accept-new",
             program.display(),
             dir = self.0.dir().display()
         )
@@ -244,6 +247,69 @@ fn nodes_leave_by_the_context_that_init_has_created() {
     assert!(node(format!("leave {}", h1.addr), 1).contains("the swarm would end"));
     node(format!("leave --force {}", h1.addr), 0);
     m1.ok("! pgrep 'pontoon|conmon' && test ! -e /usr/local/bin/pontoon");
+}
+
+#[lab::test(full, busy)]
+fn a_node_stays_while_a_service_needs_it() {
+    if skip_on_docker("node leave is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[2]);
+    let [h1, h2] = lab.hosts();
+    start_daemon(&h1, &[]);
+    swarm_init(&h1);
+    let admin = Admin::new(h1.clone());
+    let m2 = admin.boot(&h2);
+    let node = |arguments: &str, status| admin.node(&binary(), arguments, status);
+    let add = format!("add --timeout 2m {}", h2.addr);
+    let leave = format!("leave --timeout 15s {}", h2.addr);
+    node(&add, 0);
+    h1.import_busybox().unwrap();
+    let create = "docker service create -q --stop-signal KILL --constraint node.hostname==h2";
+
+    h1.ok(&format!(
+        "{create} --name proxy --mode global busybox sleep 1d"
+    ));
+    assert!(node(&leave, 1).contains("the global service proxy runs on no other node"));
+    h1.ok("docker node update --availability drain h2");
+    eventually_eq(60, String::new(), || h2.ok("docker ps -q"));
+    assert!(node(&leave, 1).contains("the global service proxy runs on no other node"));
+    h1.ok("docker node update --availability active h2");
+    h1.ok("docker service rm proxy");
+
+    m2.ok("mkdir -p /rows/1 /empty && touch /rows/1/first");
+    for (name, folder) in [
+        ("db", "/rows/1"),
+        ("shards", "/rows/{{.Task.Slot}}"),
+        ("unused", "/empty"),
+    ] {
+        h1.ok(&format!("{create} --name {name} --replicas 0 --mount type=bind,src={folder},dst=/data busybox sleep 1d"));
+    }
+    let refusal = node(&leave, 1);
+    assert!(refusal.contains("db may have data in /rows/1,"));
+    assert!(refusal.contains("shards may have data in /rows/,"));
+    assert!(!refusal.contains("unused"));
+    h1.ok("docker service rm db shards");
+
+    // Only the history tells that a task has run on a drained node.
+    h1.ok("docker swarm update --task-history-limit 100");
+    h1.ok(&format!("{create} --name web --hostname {{{{.Node.Hostname}}}} busybox sh -c '[ $(hostname) = h2 ] && sleep 1d; sleep 2; false'"));
+    h1.ok("docker service update -d --constraint-rm node.hostname==h2 web");
+    assert!(node(&leave, 1).contains("service web runs on no other node, or fails there"));
+    // As after a command that was killed.
+    h1.ok("docker node update --availability drain h2");
+    eventually_eq(60, String::new(), || h2.ok("docker ps -q"));
+    assert!(node(&leave, 1).contains("service web runs on no other node, or fails there"));
+    h1.ok("docker service rm web");
+
+    let former = h2.ok("docker info -f {{.Swarm.NodeID}} && docker swarm leave >/dev/null");
+    wait_until(90, "h2 is down", || h1.ok(NODES).contains("h2 Down"));
+    let listed = h1.sh(&format!("{} node ls -a", binary().display()));
+    assert!(listed.stdout.contains(&former), "{}", listed.stdout);
+    node(&add, 0);
+    assert!(node("upgrade", 1).contains(&format!("pontoon node rm {former}")));
+    node(&format!("rm {former}"), 0);
+    lab.assert_clean();
 }
 
 /// The laptop has only `docker`, `curl`, and ssh as `admin`, under names that only its own configuration knows.
