@@ -18,6 +18,9 @@ const OF_MANAGERS: [(&str, &str); 4] = [
     ("config", "-q"),
 ];
 
+/// A command has a time limit, and on a far manager each ID costs round trips to the leader.
+const IDS_PER_COMMAND: usize = 40;
+
 /// Returns a sentence for each answer of a daemon that the CLI cannot read. Finds none if the CLI is not installed.
 pub fn unreadable_answers(host: &Host, is_manager: bool) -> Result<Vec<String>> {
     let cli = lab::client("cli", "docker");
@@ -26,10 +29,10 @@ pub fn unreadable_answers(host: &Host, is_manager: bool) -> Result<Vec<String>> 
         return Ok(faults);
     }
     let cli = cli.to_string_lossy();
-    let mut read = |command: &[&str], ids: &str| -> Result<String> {
+    let mut read = |command: &[&str], ids: &[&str]| -> Result<String> {
         let mut argv = vec![&*cli];
         argv.extend(command);
-        argv.extend(ids.lines());
+        argv.extend(ids);
         let output = host.exec(&argv)?;
         // The daemon may refuse, and an object may be gone since it was listed.
         let is_refusal = |line: &str| {
@@ -50,23 +53,23 @@ pub fn unreadable_answers(host: &Host, is_manager: bool) -> Result<Vec<String>> 
         Ok(output.stdout.trim().to_owned())
     };
     // With a format, `docker info` succeeds also if it cannot read the answer.
-    let info_errors = read(&["info", "--format={{json .ServerErrors}}"], "")?;
+    let info_errors = read(&["info", "--format={{json .ServerErrors}}"], &[])?;
     let mut kinds = OF_ENGINES.to_vec();
     if is_manager {
         kinds.extend(OF_MANAGERS);
     }
     for (kind, flags) in kinds {
-        let ids = read(&[kind, "ls", flags], "")?;
-        if ids.is_empty() {
-            continue;
-        }
-        match kind {
-            "network" => read(&[kind, "inspect", "--verbose"], &ids)?,
-            _ => read(&[kind, "inspect"], &ids)?,
-        };
-        // A task's row has all that `inspect` shows.
-        if kind == "service" {
-            read(&[kind, "ps", "-q"], &ids)?;
+        let listing = read(&[kind, "ls", flags], &[])?;
+        let ids = Vec::from_iter(listing.lines());
+        for ids in ids.chunks(IDS_PER_COMMAND) {
+            match kind {
+                "network" => read(&[kind, "inspect", "--verbose"], ids)?,
+                _ => read(&[kind, "inspect"], ids)?,
+            };
+            // A task's row has all that `inspect` shows.
+            if kind == "service" {
+                read(&[kind, "ps", "-q"], ids)?;
+            }
         }
     }
     if !["", "null"].contains(&info_errors.as_str())
