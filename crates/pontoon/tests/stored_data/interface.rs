@@ -46,7 +46,9 @@ fn flags() {
 
 /// Adds a command's flags with their values and variables, and then those of its subcommands.
 fn add_flags(program: &Path, command: &[&str], lines: &mut Lines) {
-    let help = Command::new(program).args(command).arg("-h").output();
+    let mut help = Command::new(program);
+    // No line may break inside a note.
+    let help = help.args(command).arg("-h").env("COLUMNS", "1000").output();
     let help = String::from_utf8(help.unwrap().stdout).unwrap();
     let name = format!("pontoon {}", command.join(" "));
     let flag = Regex::new(r"^ {2,6}(?:(-\w)(?:, )?)?(--[\w-]+)?( <| \[|\[=)?").unwrap();
@@ -56,6 +58,9 @@ fn add_flags(program: &Path, command: &[&str], lines: &mut Lines) {
     for line in help.lines() {
         let first_word = line.split_whitespace().next().unwrap_or_default();
         let is_item = line.starts_with("  ") && !line.starts_with("       ");
+        // The program's own commands are grouped by task, after an example.
+        let is_group = command.is_empty() && !section.starts_with("Example");
+        let lists_commands = is_group || section.ends_with("ommands:");
         if !line.starts_with(' ') {
             section = line;
         } else if is_item && first_word.starts_with('-') {
@@ -65,7 +70,7 @@ fn add_flags(program: &Path, command: &[&str], lines: &mut Lines) {
                 subject = format!("{name} {}", spelling.as_str());
                 lines.insert(format!("{subject} {value}"));
             }
-        } else if is_item && section.ends_with("ommands:") && first_word != "help" {
+        } else if is_item && lists_commands && first_word != "help" {
             subject = format!("{name} {first_word}");
             lines.insert(subject.clone());
             add_flags(program, &[command, &[first_word]].concat(), lines);
