@@ -58,9 +58,6 @@ fn add_flags(program: &Path, command: &[&str], lines: &mut Lines) {
     for line in help.lines() {
         let first_word = line.split_whitespace().next().unwrap_or_default();
         let is_item = line.starts_with("  ") && !line.starts_with("       ");
-        // The program's own commands are grouped by task, after an example.
-        let is_group = command.is_empty() && !section.starts_with("Example");
-        let lists_commands = is_group || section.ends_with("ommands:");
         if !line.starts_with(' ') {
             section = line;
         } else if is_item && first_word.starts_with('-') {
@@ -70,7 +67,7 @@ fn add_flags(program: &Path, command: &[&str], lines: &mut Lines) {
                 subject = format!("{name} {}", spelling.as_str());
                 lines.insert(format!("{subject} {value}"));
             }
-        } else if is_item && lists_commands && first_word != "help" {
+        } else if is_item && section.ends_with("ommands:") && first_word != "help" {
             subject = format!("{name} {first_word}");
             lines.insert(subject.clone());
             add_flags(program, &[command, &[first_word]].concat(), lines);
