@@ -1,6 +1,7 @@
 //! Serves the requests of `pontoon node` on a host, as root, in a temporary folder.
 
 use std::fs::File;
+use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::io::{self, Read as _, Write as _};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -175,9 +176,9 @@ impl Agent {
                 self.lock()?;
                 self.plan_removal()?;
             }
-            Request::HasFiles(folder) => {
-                let entries = std::fs::read_dir(folder);
-                return Ok(json!(entries.is_ok_and(|mut all| all.next().is_some())));
+            Request::HasData(path) => {
+                let found = has_data(&path).with_context(|| format!("cannot read {path}"))?;
+                return Ok(json!(found));
             }
             Request::Remove => Journal::new(progress).apply(&self.plan_removal()?)?,
             Request::UpgradePackage { format, length } => {
@@ -402,4 +403,13 @@ async fn check(is_chosen: fn(&str) -> bool) -> Result<()> {
         );
     }
     Ok(())
+}
+
+fn has_data(path: &str) -> io::Result<bool> {
+    match std::fs::metadata(path) {
+        Ok(found) if found.is_dir() => Ok(std::fs::read_dir(path)?.next().is_some()),
+        Ok(found) => Ok(found.len() > 0),
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(false),
+        Err(error) => Err(error),
+    }
 }

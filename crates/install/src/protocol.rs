@@ -57,8 +57,8 @@ pub enum Request {
     Upgrade,
     /// Fails if Pontoon could not be removed.
     CheckRemoval,
-    /// Answered by whether the host has this folder, with anything in it.
-    HasFiles(String),
+    /// Answered by whether the host has this folder or file, with anything in it.
+    HasData(String),
     /// Removes Pontoon, or its package. The data root stays.
     Remove,
     /// Installs a package. Its bytes follow the line.

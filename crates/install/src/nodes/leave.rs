@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use engine_types::container::Summary;
 use engine_types::pontoon::VolumeCopy;
-use engine_types::swarm::{Node, Service, Task};
+use engine_types::swarm::{ClusterInfo, Node, Service, Task};
 use engine_types::system::Info;
 use futures_util::future::join_all;
 
@@ -122,17 +122,9 @@ impl Leave {
         if !self.force {
             let running: Vec<Summary> = remote.get("/containers/json").await?;
             let mut tasks: Vec<Task> = manager.get("/tasks").await?;
-            tasks.retain(|task| task.node_id == node.id);
             let services: Vec<Service> = manager.get("/services").await?;
-            let mut found = Vec::new();
-            for (service, folder) in idle_folders(&services, &tasks) {
-                let has_files = remote.ask(Request::HasFiles(folder.into())).await?;
-                if serde_json::from_value(has_files)? {
-                    found.push(format!(
-                        "{service} may have data in {folder}, which would stay behind"
-                    ));
-                }
-            }
+            let mut found = idle_data(&mut remote, &node, &services, &tasks).await?;
+            tasks.retain(|task| task.node_id == node.id);
             let mut copies: Vec<VolumeCopy> = manager.get("/pontoon/volumes").await?;
             copies.retain(|copy| copy.node_id == node.id);
             found.extend(obstacles(&running, &tasks, &copies));
@@ -149,19 +141,11 @@ impl Leave {
     async fn drain(&self, manager: &Manager, hosts: &[(Remote, Node)]) -> Result<()> {
         let before: Vec<Task> = manager.get("/tasks").await?;
         let services: Vec<Service> = manager.get("/services").await?;
-        // Former tasks count too: after an earlier drain, a replacement may still wait for a node, or fail.
-        let mut slots = BTreeSet::new();
-        for task in before.iter().filter(|task| is_on(hosts, task)) {
-            let is_replica = services.iter().any(|service| {
-                service.id == task.service_id && service.spec.mode.replicated.is_some()
-            });
-            let is_needed = before
-                .iter()
-                .any(|other| slot(other) == slot(task) && is_wanted(other));
-            if is_replica && is_needed {
-                slots.insert(slot(task));
-            }
-        }
+        let swarm: ClusterInfo = manager.get("/swarm").await?;
+        let limit = swarm.spec.orchestration.task_history_retention_limit;
+        // A negative limit keeps all tasks.
+        let limit = limit.and_then(|limit| usize::try_from(limit).ok());
+        let slots = moving_slots(hosts, &services, &before, limit);
         let name_of = |id: &str| {
             let service = services.iter().find(|service| service.id == id);
             service
@@ -257,24 +241,73 @@ async fn check_global_services(manager: &Manager, hosts: &[(Remote, Node)]) -> R
     Ok(())
 }
 
-/// Returns the names of the replicated services that do not run on the node of these tasks, each with a folder
-/// that it may write to. Scaling down deletes the record of where a replica has run.
-fn idle_folders<'a>(services: &'a [Service], tasks: &[Task]) -> Vec<(&'a str, &'a str)> {
+/// Says which replicated services may have data on the node, although they do not run there.
+async fn idle_data(
+    remote: &mut Remote,
+    node: &Node,
+    services: &[Service],
+    tasks: &[Task],
+) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for service in services {
-        let spec = &service.spec;
-        let mut own = tasks.iter().filter(|task| task.service_id == service.id);
-        if spec.mode.replicated.is_none() || own.any(is_running) {
+        let own = || tasks.iter().filter(|task| task.service_id == service.id);
+        let here = || own().filter(|task| task.node_id == node.id);
+        if service.spec.mode.replicated.is_none() || here().any(is_running) {
             continue;
         }
-        let container = spec.task_template.container_spec.iter();
+        let name = &service.spec.annotations.name;
+        // Scaling down deletes the record of where a replica has run, so even this case gets a warning.
+        let is_elsewhere = here().next().is_none() && own().any(is_running);
+        let container = service.spec.task_template.container_spec.iter();
         for mount in container.flat_map(|one| one.mounts.iter().flatten()) {
-            if mount.r#type == "bind" && !mount.read_only && !is_socket(&mount.source) {
-                found.push((spec.annotations.name.as_str(), fixed_part(&mount.source)));
+            if mount.r#type != "bind" || mount.read_only || is_socket(&mount.source) {
+                continue;
+            }
+            let path = fixed_part(&mount.source);
+            let has_data = remote.ask(Request::HasData(path.into())).await?;
+            if !serde_json::from_value::<bool>(has_data)? {
+                continue;
+            }
+            if is_elsewhere {
+                let warning =
+                    format!("warning: {name} runs on other nodes, and {path} stays behind");
+                report(&remote.name, &warning);
+            } else {
+                found.push(format!(
+                    "{name} may have data in {path}, which would stay behind"
+                ));
             }
         }
     }
-    found
+    Ok(found)
+}
+
+/// Returns the slots of the replicas that have to run elsewhere before the hosts leave. Former tasks count too: after
+/// an earlier drain, a replacement may still wait for a node, or fail.
+fn moving_slots(
+    hosts: &[(Remote, Node)],
+    services: &[Service],
+    tasks: &[Task],
+    history_limit: Option<usize>,
+) -> BTreeSet<(String, i64)> {
+    let was_drained = hosts
+        .iter()
+        .any(|(_, node)| node.spec.availability == "drain");
+    let mut histories: BTreeMap<_, Vec<&Task>> = BTreeMap::new();
+    for task in tasks {
+        histories.entry(slot(task)).or_default().push(task);
+    }
+    histories.retain(|(id, _), history| {
+        let is_replica = services
+            .iter()
+            .any(|service| service.id == *id && service.spec.mode.replicated.is_some());
+        let is_needed = history.iter().any(|task| is_wanted(task));
+        let has_run_here = history.iter().any(|task| is_on(hosts, task));
+        // A replacement that keeps failing pushes the task of the drained node out of the history.
+        let is_full = history_limit.is_some_and(|limit| history.len() >= limit);
+        is_replica && is_needed && (has_run_here || was_drained && is_full)
+    });
+    histories.into_keys().collect()
 }
 
 /// Returns the folder above the first template in `path`, or all of a path that has none.

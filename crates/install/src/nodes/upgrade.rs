@@ -225,3 +225,17 @@ async fn prepare(manager: &Manager, login: &Login, access: &Access) -> Result<No
         action,
     })
 }
+
+#[test]
+fn a_former_entry_is_in_the_way_unless_it_ran_docker() {
+    let node = |state: &str, version: &str| -> swarm::Node {
+        let description =
+            serde_json::json!({"Hostname": "h2", "Engine": {"EngineVersion": version}});
+        let node = serde_json::json!({"Status": {"State": state}, "Description": description});
+        serde_json::from_value(node).unwrap()
+    };
+    let own = "29.0.0+pontoon.0.5.0";
+    assert!(check_former_entries(&[node("down", own), node("ready", own)]).is_err());
+    check_former_entries(&[node("down", "29.0.0"), node("ready", own)]).unwrap();
+    check_former_entries(&[node("down", own)]).unwrap();
+}

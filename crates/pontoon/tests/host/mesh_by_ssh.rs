@@ -108,6 +108,8 @@ fn engines_join_a_mesh_and_leave_it_with_their_own_settings() {
             .status
             == 0
     });
+    let unnamed = m1.sh("pontoon mesh rm ''");
+    assert!(unnamed.stderr.contains("the host's name is empty"));
     // A host that was removed must not bring its containers back by leaving and joining.
     m2.ok("systemctl stop pontoon.socket pontoon");
     wait_until(60, "h2 is removed", || {

@@ -277,10 +277,11 @@ fn a_node_stays_while_a_service_needs_it() {
     h1.ok("docker node update --availability active h2");
     h1.ok("docker service rm proxy");
 
-    m2.ok("mkdir -p /rows/1 /empty && touch /rows/1/first");
+    m2.ok("mkdir -p /rows/1 /empty && touch /rows/1/first && echo row >/table");
     for (name, folder) in [
         ("db", "/rows/1"),
         ("shards", "/rows/{{.Task.Slot}}"),
+        ("file", "/table"),
         ("unused", "/empty"),
     ] {
         h1.ok(&format!("{create} --name {name} --replicas 0 --mount type=bind,src={folder},dst=/data busybox sleep 1d"));
@@ -288,19 +289,32 @@ fn a_node_stays_while_a_service_needs_it() {
     let refusal = node(&leave, 1);
     assert!(refusal.contains("db may have data in /rows/1,"));
     assert!(refusal.contains("shards may have data in /rows/,"));
+    assert!(refusal.contains("file may have data in /table,"));
     assert!(!refusal.contains("unused"));
-    h1.ok("docker service rm db shards");
+    h1.ok("docker service rm db shards file");
+    m2.ok("rmdir /empty && ln -s empty /empty");
+    assert!(node(&leave, 1).contains("cannot read /empty"));
+    m2.ok("rm /empty");
 
-    // Only the history tells that a task has run on a drained node.
+    h1.ok("docker service create -q --name logs --stop-signal KILL --constraint node.hostname==h1 --mount type=bind,src=/etc,dst=/data busybox sleep 1d");
     h1.ok("docker swarm update --task-history-limit 100");
     h1.ok(&format!("{create} --name web --hostname {{{{.Node.Hostname}}}} busybox sh -c '[ $(hostname) = h2 ] && sleep 1d; sleep 2; false'"));
     h1.ok("docker service update -d --constraint-rm node.hostname==h2 web");
-    assert!(node(&leave, 1).contains("service web runs on no other node, or fails there"));
+    let refusal = node(&leave, 1);
+    assert!(refusal.contains("warning: logs runs on other nodes, and /etc stays behind"));
+    assert!(refusal.contains("service web runs on no other node, or fails there"));
     // As after a command that was killed.
     h1.ok("docker node update --availability drain h2");
     eventually_eq(60, String::new(), || h2.ok("docker ps -q"));
     assert!(node(&leave, 1).contains("service web runs on no other node, or fails there"));
-    h1.ok("docker service rm web");
+    // Now nothing tells that the task has run on the drained node.
+    h1.ok("docker swarm update --task-history-limit 2");
+    wait_until(60, "the history has lost h2", || {
+        !h1.ok("docker service ps --format {{.Node}} web")
+            .contains("h2")
+    });
+    assert!(node(&leave, 1).contains("service web runs on no other node, or fails there"));
+    h1.ok("docker service rm web logs");
 
     let former = h2.ok("docker info -f {{.Swarm.NodeID}} && docker swarm leave >/dev/null");
     wait_until(90, "h2 is down", || h1.ok(NODES).contains("h2 Down"));
