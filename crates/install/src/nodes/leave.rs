@@ -174,6 +174,11 @@ impl Leave {
                     missing.remove(&slot(task));
                 }
             }
+            for task in &tasks {
+                if !is_on(hosts, task) && is_between_runs(task, &tasks) {
+                    missing.remove(&slot(task));
+                }
+            }
             if let Some((id, _)) = missing.first() {
                 let service = name_of(id);
                 bail!(
@@ -222,6 +227,21 @@ fn is_running(task: &Task) -> bool {
     task.status.state == "running"
 }
 
+/// Whether the task waits on a node for the next run of a periodic service, whose last run has succeeded.
+fn is_between_runs(task: &Task, tasks: &[Task]) -> bool {
+    if task.desired_state != "ready" || task.node_id.is_empty() {
+        return false;
+    }
+    // A global service has no slots, but one task on each node.
+    let is_former = |other: &&Task| {
+        let is_same_place = task.slot > 0 || other.node_id == task.node_id;
+        slot(other) == slot(task) && is_same_place && !is_wanted(other)
+    };
+    let former = tasks.iter().filter(is_former);
+    let last = former.max_by_key(|other| &other.meta.created_at);
+    last.is_some_and(|last| last.status.state == "complete")
+}
+
 /// A global service's task gets no replacement, so another node has to run one already.
 async fn check_global_services(manager: &Manager, hosts: &[(Remote, Node)]) -> Result<()> {
     let services: Vec<Service> = manager.get("/services").await?;
@@ -230,8 +250,8 @@ async fn check_global_services(manager: &Manager, hosts: &[(Remote, Node)]) -> R
         let own = || tasks.iter().filter(|task| task.service_id == service.id);
         // A node that is drained already has only former tasks.
         let has_run_here = own().any(|task| is_on(hosts, task));
-        let runs_elsewhere =
-            own().any(|task| !is_on(hosts, task) && is_wanted(task) && is_running(task));
+        let mut others = own().filter(|task| !is_on(hosts, task) && is_wanted(task));
+        let runs_elsewhere = others.any(|task| is_running(task) || is_between_runs(task, &tasks));
         ensure!(
             runs_elsewhere || !has_run_here,
             "no host was changed, because the global service {} runs on no other node: add --force to leave anyway",
@@ -260,7 +280,7 @@ async fn idle_data(
         let is_elsewhere = here().next().is_none() && own().any(is_running);
         let container = service.spec.task_template.container_spec.iter();
         for mount in container.flat_map(|one| one.mounts.iter().flatten()) {
-            if mount.r#type != "bind" || mount.read_only || is_socket(&mount.source) {
+            if mount.r#type != "bind" || mount.read_only || !may_hold_data(&mount.source) {
                 continue;
             }
             let path = fixed_part(&mount.source);
@@ -290,9 +310,9 @@ fn moving_slots(
     tasks: &[Task],
     history_limit: Option<usize>,
 ) -> BTreeSet<(String, i64)> {
-    let was_drained = hosts
+    let takes_no_tasks = hosts
         .iter()
-        .any(|(_, node)| node.spec.availability == "drain");
+        .any(|(_, node)| node.spec.availability != "active");
     let mut histories: BTreeMap<_, Vec<&Task>> = BTreeMap::new();
     for task in tasks {
         histories.entry(slot(task)).or_default().push(task);
@@ -303,9 +323,14 @@ fn moving_slots(
             .any(|service| service.id == *id && service.spec.mode.replicated.is_some());
         let is_needed = history.iter().any(|task| is_wanted(task));
         let has_run_here = history.iter().any(|task| is_on(hosts, task));
-        // A replacement that keeps failing pushes the task of the drained node out of the history.
-        let is_full = history_limit.is_some_and(|limit| history.len() >= limit);
-        is_replica && is_needed && (has_run_here || was_drained && is_full)
+        // A replacement that keeps failing pushes the task of a drained or paused node out of the history.
+        let policy = history[0].spec.restart_policy.as_ref();
+        let limit = match policy.and_then(|policy| policy.max_attempts) {
+            Some(attempts @ 1..) => usize::try_from(attempts.saturating_add(1)).ok(),
+            _ => history_limit,
+        };
+        let is_full = limit.is_some_and(|limit| history.len() >= limit);
+        is_replica && is_needed && (has_run_here || takes_no_tasks && is_full)
     });
     histories.into_keys().collect()
 }
@@ -318,8 +343,8 @@ fn fixed_part(path: &str) -> &str {
     }
 }
 
-fn is_socket(path: &str) -> bool {
-    path.ends_with(".sock")
+fn may_hold_data(path: &str) -> bool {
+    !path.ends_with(".sock") && !swarm_node::is_without_data(path)
 }
 
 /// Says what would end for good, or lose its data. All arguments are of one node.
@@ -358,7 +383,7 @@ fn obstacles(running: &[Summary], tasks: &[Task], copies: &[VolumeCopy]) -> Vec<
         for mount in container.mounts.iter().flatten().filter(|mount| mount.rw) {
             let place = match mount.r#type.as_str() {
                 "volume" if mount.driver == "local" => &mount.name,
-                "bind" if is_replica && !is_socket(&mount.source) => &mount.source,
+                "bind" if is_replica && may_hold_data(&mount.source) => &mount.source,
                 _ => continue,
             };
             let copy = copies.iter().find(|copy| copy.name == *place);
@@ -475,7 +500,8 @@ fn whatever_would_end_or_lose_data_is_an_obstacle() {
             "the data of db in data would stay behind",
         ),
         (replica(), bind("/etc/db", false), json!([]), ""),
-        (replica(), bind("/run/docker.sock", true), json!([]), ""),
+        (replica(), bind("/srv/docker.sock", true), json!([]), ""),
+        (replica(), bind("/var/run", true), json!([]), ""),
         (json!({"ID": "t"}), bind("/var/log", true), json!([]), ""),
         (
             replica(),

@@ -48,7 +48,7 @@ pub fn command() -> Command {
         .long_about(
             "Drain nodes, take them out of the swarm and remove Pontoon from them, over ssh.\n\n\
              Checks all hosts first. Then moves their tasks, and waits until those run elsewhere. If one does not, the nodes \
-             stay in the swarm and take tasks again. A manager is demoted. Images, volumes and settings stay on the hosts.\n\n\
+             stay in the swarm and get their former availability. A manager is demoted. Images, volumes and settings stay on the hosts.\n\n\
              To end a swarm, name all its nodes and add --force.",
         )
         .arg(hosts.required(true).help("Nodes, as ssh names them; localhost for this one"))

@@ -283,6 +283,7 @@ fn a_node_stays_while_a_service_needs_it() {
         ("shards", "/rows/{{.Task.Slot}}"),
         ("file", "/table"),
         ("unused", "/empty"),
+        ("unused-too", "/run"),
     ] {
         h1.ok(&format!("{create} --name {name} --replicas 0 --mount type=bind,src={folder},dst=/data busybox sleep 1d"));
     }
@@ -313,8 +314,20 @@ fn a_node_stays_while_a_service_needs_it() {
         !h1.ok("docker service ps --format {{.Node}} web")
             .contains("h2")
     });
+    h1.ok("docker node update --availability pause h2");
     assert!(node(&leave, 1).contains("service web runs on no other node, or fails there"));
     h1.ok("docker service rm web logs");
+
+    // Periodic services are not in the way, although none of their tasks runs.
+    h1.ok("docker node update --availability active h2");
+    h1.ok("docker service create -d --name prune --mode global --restart-delay 1h busybox true");
+    h1.ok("docker service create -d --name backup --replicas 2 --restart-delay 1h busybox true");
+    eventually_eq(60, 4, || {
+        let states = h1.ok("docker service ps --format {{.CurrentState}} prune backup");
+        states.matches("Ready").count()
+    });
+    node(&leave, 0);
+    node(&add, 0);
 
     let former = h2.ok("docker info -f {{.Swarm.NodeID}} && docker swarm leave >/dev/null");
     wait_until(90, "h2 is down", || h1.ok(NODES).contains("h2 Down"));

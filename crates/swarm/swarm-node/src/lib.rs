@@ -69,3 +69,4 @@ pub use plugins::Plugins;
 pub use raft_store::External as ExternalStore;
 pub use swarm::anywhere::{Phase, Switch};
 pub use swarm::engine_stream::{Asker, Connections};
+pub use swarm::homes::is_without_data;

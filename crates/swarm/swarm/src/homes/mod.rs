@@ -23,6 +23,7 @@ pub(crate) use self::expected::expect_volumes;
 pub use self::expected::expected_volumes;
 pub use self::messages::{moved_from, remark, warnings};
 pub(crate) use self::messages::{note_move, waiting_text};
+pub use self::places::is_without_data;
 pub(crate) use self::places::{may_have_home, share_data, writes_data};
 pub use self::record::node_name;
 pub use self::spec::LABEL;

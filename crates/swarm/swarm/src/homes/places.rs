@@ -10,8 +10,6 @@ use super::spec::{LABEL, label};
 use crate::ext::TaskExt as _;
 use crate::template;
 
-/// A boot empties these folders, or the kernel fills them.
-const WITHOUT_DATA: [&str; 6] = ["/dev", "/proc", "/run", "/sys", "/var/run", "/var/lock"];
 /// Longer names are not recorded.
 const MAX_NAME: usize = 255;
 
@@ -59,11 +57,15 @@ fn keeps_data(mount: &pb::Mount) -> bool {
     };
     match mount.r#type() {
         pb::mount::Type::Volume => driver(mount).is_none_or(is_local),
-        pb::mount::Type::Bind => !WITHOUT_DATA
-            .iter()
-            .any(|top| Path::new(source).starts_with(top)),
+        pb::mount::Type::Bind => !is_without_data(source),
         _ => false,
     }
+}
+
+/// Whether `path` is in a folder that a boot empties, or that the kernel fills.
+pub fn is_without_data(path: &str) -> bool {
+    let folders = ["/dev", "/proc", "/run", "/sys", "/var/run", "/var/lock"];
+    folders.iter().any(|top| Path::new(path).starts_with(top))
 }
 
 /// Lists the named local volumes, with their templates.
