@@ -1,7 +1,9 @@
 //! `docker ps` and `docker inspect`.
 
 use crate::common::container::{pid, run};
-use crate::common::{Differences, Shell as _, TestLab, is_docker, skip_on_docker};
+use crate::common::{
+    Differences, Shell as _, TestLab, is_docker, skip_on_docker, skip_part_on_docker,
+};
 
 #[lab::test(full)]
 fn ps_formats_and_filters() {
@@ -231,11 +233,13 @@ fn inspect_shows_the_defaults_that_docker_fills_in() {
     assert_eq!(h1.ok(names), "[]");
     h1.ok("docker start -a job");
     let id = h1.ok("docker ps -aqf name=^job$");
-    assert_eq!(h1.ok(names), format!("[job a {id}]"));
+    if !skip_part_on_docker() {
+        assert_eq!(h1.ok(names), format!("[job a {id}]"));
 
-    h1.sh("docker run --name wrong --runtime runc busybox /missing");
-    let error = h1.ok("docker inspect -f '{{.State.Error}}' wrong");
-    assert!(error.ends_with("no such file or directory"), "{error}");
+        h1.sh("docker run --name wrong --runtime runc busybox /missing");
+        let error = h1.ok("docker inspect -f '{{.State.Error}}' wrong");
+        assert!(error.ends_with("no such file or directory"), "{error}");
+    }
     lab.assert_clean();
 }
 
@@ -255,6 +259,9 @@ fn a_users_dev_has_no_system_mounts_below_it() {
 /// Docker lists none on the last three. Proxies that were set up with release 0.5.0 take their targets from this list.
 #[lab::test(full)]
 fn exposed_ports_are_listed_on_any_network() {
+    if skip_on_docker("Docker lists no ports on host, none and container:NAME") {
+        return;
+    }
     let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
     h1.ok("docker create --name base busybox true && docker commit -c 'EXPOSE 80' base web");

@@ -39,6 +39,8 @@ fn driver_calls(calls: &[(String, Value)]) -> Vec<&str> {
     methods
         .filter_map(|m| m.strip_prefix("NetworkDriver."))
         .filter(|m| !m.contains("ExternalConnectivity") && *m != "EndpointOperInfo")
+        // The dockerds of other tests find the plugin in the same folder, and ask at any time.
+        .filter(|m| !is_docker() || *m != "GetCapabilities")
         .collect()
 }
 
@@ -53,7 +55,12 @@ fn plugin_driver_gets_the_calls_of_a_networks_life() {
         "docker network create -d {name} -o colour=red --subnet 10.44.0.0/24 --aux-address spare=10.44.0.9 net"
     ));
     let calls = plugin.calls();
-    assert_eq!(driver_calls(&calls), ["GetCapabilities", "CreateNetwork"]);
+    if is_docker() {
+        assert!(!bodies(&calls, "NetworkDriver.GetCapabilities").is_empty());
+        assert_eq!(driver_calls(&calls), ["CreateNetwork"]);
+    } else {
+        assert_eq!(driver_calls(&calls), ["GetCapabilities", "CreateNetwork"]);
+    }
     let made = bodies(&calls, "NetworkDriver.CreateNetwork")[0];
     let network = h1.json("docker network inspect net")[0].clone();
     assert_eq!(made["NetworkID"], network["Id"]);
