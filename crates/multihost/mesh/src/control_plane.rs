@@ -23,11 +23,11 @@ use crate::connection::Message;
 use crate::connections::{ask, consult};
 use crate::data_path::MTU;
 use crate::local::Local;
-use crate::member::{Denied, Wanted};
 use crate::new_network::Request;
 use crate::node::Node;
 use crate::records::Records;
 use crate::running::Running;
+use crate::search::{Search, Step};
 
 /// How long a container waits for its network on a host that has just joined.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -216,28 +216,12 @@ impl ControlPlane for MeshControlPlane {
             return Err(not_found(network));
         }
         let wanted: Vec<IpAddr> = addresses.iter().filter_map(|ip| ip.parse().ok()).collect();
-        // What another host gives may be taken by the next container of this one.
-        for _ in 0..5 {
-            let allocate = node.change(|own| own.allocate(&shared.id, container_id, &wanted));
-            match allocate.await.map_err(failed)? {
-                Ok(given) if self.note_attached(&node, &shared.id, container_id) => {
-                    return Ok((shared, given));
-                }
-                Ok(_) => return self.attach(network, container_id, addresses).await,
-                Err(Denied::AskOthers(wishes)) => ask_others(&node, network, &wishes).await?,
-                Err(Denied::InUse(ip)) => {
-                    return Err(Error::forbidden(format!("Address already in use: {ip}")));
-                }
-                Err(Denied::NotInNetwork(ip)) => {
-                    return Err(Error::invalid(format!(
-                        "invalid address {ip}: it does not belong to any of network {network}'s subnets"
-                    )));
-                }
-            }
+        let search = Search::new(&shared.id, container_id, wanted);
+        let given = find_addresses(&node, search).await?;
+        if !self.note_attached(&node, &shared.id, container_id) {
+            return self.attach(network, container_id, addresses).await;
         }
-        Err(Error::unavailable(format!(
-            "network {network}: its free addresses are taken faster than this host can ask for them"
-        )))
+        Ok((shared, given))
     }
 
     async fn detach(&self, network_id: &str, container_id: &str) -> Result<()> {
@@ -290,45 +274,23 @@ async fn name_if_it_needs(node: &Node, peer: PeerInfo, network: &str) -> Option<
     needs.unwrap_or(true).then_some(peer.name)
 }
 
-/// Asks other hosts for free addresses until one gives some.
-async fn ask_others(node: &Node, network: &str, wishes: &[Wanted]) -> Result<()> {
-    let records = node.records();
-    let connected = node.connected();
-    let mut unreachable = BTreeSet::new();
-    for wish in wishes {
-        for owner in node.change(|own| own.owners(wish)).await.map_err(failed)? {
-            let name = records.hosts.get(&owner).map_or("", |host| &host.name);
-            if !connected.contains(&owner) {
-                unreachable.insert(name);
-                continue;
-            }
-            match ask(node, owner, &Message::Give(wish.clone())).await {
-                Ok(true) => return Ok(()),
-                Ok(false) => {}
-                Err(error) => {
-                    debug!(
-                        host = name,
-                        error = format!("{error:#}"),
-                        "cannot ask a mesh host for addresses"
-                    );
-                    unreachable.insert(name);
-                }
-            }
+async fn find_addresses(node: &Node, mut search: Search) -> Result<Vec<IpNet>> {
+    loop {
+        let step = node.change(|own| search.step(own)).await.map_err(failed)?;
+        let (owner, wish) = match step? {
+            Step::Found(given) => return Ok(given),
+            Step::Ask(owner, wish) => (owner, wish),
+        };
+        if !node.connected().contains(&owner) {
+            search.note_unreachable(owner);
+        } else if let Err(error) = ask(node, owner, &Message::Give(wish)).await {
+            let records = node.records();
+            debug!(
+                host = records.hosts.get(&owner).map(|host| &host.name),
+                error = format!("{error:#}"),
+                "cannot ask a mesh host for addresses"
+            );
+            search.note_unreachable(owner);
         }
     }
-    let is_certain = wishes.iter().any(|wish| wish.address.is_some());
-    let unreachable: Vec<_> = unreachable.into_iter().collect();
-    Err(match (unreachable.is_empty(), is_certain) {
-        (true, true) => Error::forbidden(format!(
-            "Address already in use on another host of network {network}"
-        )),
-        (true, false) => Error::unavailable(format!(
-            "could not find an available IP address on network {network}: all are in use"
-        )),
-        (false, _) => Error::unavailable(format!(
-            "network {network}: the free addresses belong to hosts that cannot be reached: {}. Remove those that are gone \
-                 for good with `pontoon mesh rm`",
-            unreachable.join(", ")
-        )),
-    })
 }

@@ -32,7 +32,7 @@
 //!
 //! * **A new network**: `control_plane.rs` asks the connected host with the lowest id (`answers.rs`), then `change` in `node.rs`, which writes it to the disk
 //!   before `connections.rs` tells the others.
-//! * **A container's address**: `attach` in `control_plane.rs`, then `allocate` in `member.rs`. If
+//! * **A container's address**: `attach` in `control_plane.rs`, then `search.rs` and `allocate` in `member.rs`. If
 //!   none is free, `ask` in `connections.rs` reaches `give` in another host's `member.rs`.
 //! * **Hosts of 0.3.0 and 0.4.0** get their packet keys from `older_hosts/`.
 //!
@@ -69,6 +69,7 @@ mod records;
 mod reports;
 mod ring;
 mod running;
+mod search;
 mod secret;
 #[cfg(test)]
 mod simulation;

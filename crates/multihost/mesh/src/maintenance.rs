@@ -9,6 +9,7 @@ use cnm::model::Scope;
 use tokio::time::sleep;
 use tracing::{debug, info};
 
+use crate::address::HostId;
 use crate::connection::Message;
 use crate::connections::ask;
 use crate::node::Node;
@@ -58,8 +59,10 @@ async fn ask_for_shares(node: &Node) -> Result<()> {
     let connected = node.connected();
     for wish in node.change(|own| own.shortages()).await? {
         let owners = node.change(|own| own.owners(&wish)).await?;
-        // The one with the most. If even that has none to spare, the network is full.
-        if let Some(owner) = owners.into_iter().find(|owner| connected.contains(owner)) {
+        // Only the one with the most, or all hosts of a full network would keep asking all others.
+        let can_answer =
+            |owner: &HostId| connected.contains(owner) && !node.records().is_removed(*owner);
+        if let Some(owner) = owners.into_iter().find(can_answer) {
             ask(node, owner, &Message::Give(wish)).await?;
         }
     }
@@ -79,7 +82,7 @@ async fn take_over(node: &Node) -> Result<bool> {
     agreed.map(|_| taken)
 }
 
-async fn all_agree(node: &Node) -> Result<BTreeSet<crate::address::HostId>> {
+async fn all_agree(node: &Node) -> Result<BTreeSet<HostId>> {
     let mut agreed = BTreeSet::from([node.id]);
     loop {
         // An answer can bring news of hosts that this one did not know.

@@ -357,23 +357,27 @@ impl Member {
         }
     }
 
-    /// Hosts that may have addresses to give, those with the most first.
+    /// Other hosts that own wanted addresses, those with the most first. Some may have been removed.
     pub fn owners(&self, wanted: &Wanted) -> Vec<HostId> {
         let network = self.records.networks.get(&wanted.network);
-        let Some(ring) = network.and_then(|network| network.rings.get(wanted.subnet)) else {
+        let ring = network.and_then(|network| network.rings.get(wanted.subnet));
+        let layouts = self.layouts(&wanted.network);
+        let (Some(ring), Some(layout)) = (ring, layouts.get(wanted.subnet)) else {
             return Vec::new();
         };
+        let range = match wanted.address {
+            Some(address) => address..=address,
+            None => layout.range.clone(),
+        };
         let mut owned = BTreeMap::<HostId, u64>::new();
-        match wanted.address {
-            Some(address) => owned.extend(ring.owner(address).map(|owner| (owner, 1))),
-            None => {
-                for (span, owner) in ring.spans() {
-                    let total = owned.entry(owner).or_default();
-                    *total = total.saturating_add(span.end() - span.start());
-                }
+        for (span, owner) in ring.spans() {
+            let first = *span.start().max(range.start());
+            let last = *span.end().min(range.end());
+            if first <= last && owner != self.id {
+                let total = owned.entry(owner).or_default();
+                *total = total.saturating_add(last - first).saturating_add(1);
             }
         }
-        owned.retain(|owner, _| *owner != self.id && !self.records.is_removed(*owner));
         let mut owners: Vec<_> = owned.into_iter().collect();
         owners.sort_by_key(|(id, total)| (std::cmp::Reverse(*total), *id));
         owners.into_iter().map(|(id, _)| id).collect()

@@ -5,14 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use cnm::{SharedNetwork, Subnet};
+use engine_types::Result;
 use ipnet::IpNet;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::address::HostId;
-use crate::member::{Denied, Member, Wanted};
+use crate::member::{Member, Wanted};
 use crate::records::Records;
+use crate::search::{Search, Step};
 
 struct Simulation {
     random: StdRng,
@@ -121,46 +123,52 @@ impl Simulation {
     }
 
     fn start_container(&mut self, host: HostId, network: &str, lossy: bool) -> bool {
-        self.created += 1;
-        let container = format!("c{}", self.created);
         let wanted = match lossy && self.chance(20) {
             true => vec![IpAddr::from([10, 1, 0, self.random.random_range(2..31)])],
             false => Vec::new(),
         };
-        for _ in 0..3 {
-            match self.member(host).allocate(network, &container, &wanted) {
-                Ok(addresses) => {
-                    let containers = &mut self.hosts.get_mut(&host).unwrap().containers;
-                    containers.insert((network.to_owned(), container), addresses);
-                    return true;
-                }
-                Err(Denied::AskOthers(wishes)) => {
-                    if !wishes.iter().any(|wish| self.ask(host, wish, lossy)) {
-                        return false;
-                    }
-                }
-                Err(_) => return false,
-            }
-        }
-        false
+        self.search(host, network, wanted, lossy).is_ok()
     }
 
-    fn ask(&mut self, host: HostId, wish: &Wanted, lossy: bool) -> bool {
-        for owner in self.hosts[&host].member.owners(wish) {
-            if !self.reaches(host, owner) {
-                continue;
-            }
-            self.tell(host, owner);
-            let given = self.member(owner).give(wish, host);
-            // The answer may be lost: then the new owner hears of its addresses later.
-            if !(lossy && self.chance(20)) {
-                self.tell(owner, host);
-                if given {
-                    return true;
+    fn search(
+        &mut self,
+        host: HostId,
+        network: &str,
+        wanted: Vec<IpAddr>,
+        lossy: bool,
+    ) -> Result<()> {
+        self.created += 1;
+        let container = format!("c{}", self.created);
+        let mut search = Search::new(network, &container, wanted);
+        loop {
+            match search.step(self.member(host))? {
+                Step::Found(addresses) => {
+                    let containers = &mut self.hosts.get_mut(&host).unwrap().containers;
+                    containers.insert((network.to_owned(), container), addresses);
+                    return Ok(());
+                }
+                Step::Ask(owner, wish) => {
+                    if !self.ask(host, owner, &wish, lossy) {
+                        search.note_unreachable(owner);
+                    }
                 }
             }
         }
-        false
+    }
+
+    /// Returns whether the owner has answered.
+    fn ask(&mut self, host: HostId, owner: HostId, wish: &Wanted, lossy: bool) -> bool {
+        if !self.reaches(host, owner) {
+            return false;
+        }
+        self.tell(host, owner);
+        self.member(owner).give(wish, host);
+        // The answer may be lost: then the new owner hears of its addresses later.
+        if lossy && self.chance(20) {
+            return false;
+        }
+        self.tell(owner, host);
+        true
     }
 
     fn take_over(&mut self, host: HostId, lossy: bool) {
@@ -339,4 +347,105 @@ fn no_address_is_given_out_twice_and_none_is_lost() {
             assert_eq!(used, 29, "seed {seed}: network {network}");
         }
     }
+}
+
+/// Four hosts that share a network with 29 addresses.
+fn with_network(seed: u64) -> (Simulation, Vec<HostId>, String) {
+    let mut simulation = Simulation::new(seed);
+    simulation.settle();
+    let hosts: Vec<HostId> = simulation.hosts.keys().copied().collect();
+    simulation.create_network(hosts[0]);
+    simulation.settle();
+    let networks = &simulation.member(hosts[0]).records().networks;
+    let network = networks.keys().next().unwrap().clone();
+    (simulation, hosts, network)
+}
+
+#[test]
+fn searches_at_the_same_time_find_the_last_addresses() {
+    for seed in 0..100 {
+        let (mut simulation, hosts, network) = with_network(seed);
+        let mut searches = Vec::new();
+        // Either users choose all addresses, or none.
+        for number in 2..31 {
+            let wanted = (seed % 2 == 0).then_some(IpAddr::from([10, 1, 0, number]));
+            let search = Search::new(&network, &format!("s{number}"), Vec::from_iter(wanted));
+            let host = hosts[simulation.random.random_range(0..2)];
+            searches.push((host, search, None));
+        }
+        let mut found = BTreeSet::new();
+        while !searches.is_empty() {
+            let index = simulation.random.random_range(0..searches.len());
+            let (host, search, question) = &mut searches[index];
+            if let Some((owner, wish)) = question.take() {
+                assert!(simulation.ask(*host, owner, &wish, false));
+                continue;
+            }
+            match search.step(simulation.member(*host)) {
+                Ok(Step::Ask(owner, wish)) => *question = Some((owner, wish)),
+                Ok(Step::Found(addresses)) => {
+                    found.extend(addresses);
+                    searches.swap_remove(index);
+                }
+                Err(error) => panic!("seed {seed}: {error}"),
+            }
+            // A host without a free address asks for a share.
+            let other = simulation.any_host();
+            for wish in simulation.member(other).shortages() {
+                let owner = simulation.member(other).owners(&wish)[0];
+                simulation.ask(other, owner, &wish, false);
+            }
+        }
+        assert_eq!(found.len(), 29, "seed {seed}");
+        let full = simulation.search(hosts[3], &network, Vec::new(), false);
+        assert!(full.unwrap_err().message.ends_with("all are in use"));
+    }
+}
+
+#[test]
+fn refusal_says_who_has_the_free_addresses() {
+    let (mut simulation, hosts, network) = with_network(0);
+    let refusal = |simulation: &mut Simulation, wanted: &[IpAddr]| {
+        let mut results =
+            (0..30).map(|_| simulation.search(hosts[1], &network, wanted.to_vec(), false));
+        results.find_map(Result::err).unwrap().message
+    };
+    // The first host owns the first addresses.
+    let chosen = [IpAddr::from([10, 1, 0, 2])];
+    simulation
+        .member(hosts[0])
+        .describe(|own| own.name = "first".into());
+    simulation.settle();
+    simulation.hosts.remove(&hosts[0]);
+    for wanted in [&chosen[..], &[]] {
+        let message = refusal(&mut simulation, wanted);
+        assert!(message.contains("cannot be reached: first."), "{message}");
+    }
+    simulation.member(hosts[1]).remove_host(hosts[0]);
+    for wanted in [&chosen[..], &[]] {
+        let message = refusal(&mut simulation, wanted);
+        assert!(message.contains("belong to a removed host"), "{message}");
+    }
+    simulation.settle();
+    simulation
+        .search(hosts[2], &network, chosen.to_vec(), false)
+        .unwrap();
+    assert!(refusal(&mut simulation, &chosen).contains("in use on another host"));
+    assert!(refusal(&mut simulation, &[]).ends_with("all are in use"));
+    simulation.member(hosts[1]).remove_network(&network);
+    assert_eq!(refusal(&mut simulation, &[]), "network net not found");
+}
+
+#[test]
+fn only_addresses_in_the_subnet_count_for_an_owner() {
+    let (mut simulation, hosts, network) = with_network(0);
+    let wish = Wanted {
+        network,
+        subnet: 0,
+        address: None,
+    };
+    // The first host also owns all that is beyond the subnet.
+    simulation.ask(hosts[3], hosts[0], &wish, false);
+    let owners = simulation.member(hosts[3]).owners(&wish);
+    assert_eq!(owners, [hosts[1], hosts[2], hosts[0]]);
 }

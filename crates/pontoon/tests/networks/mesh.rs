@@ -6,7 +6,9 @@ use lab::Host;
 
 use crate::common::background::{Background, whole_capture};
 use crate::common::container::{address, can_ping, can_ping_with_size, resolve, run};
-use crate::common::many_containers::start_and_remove_many;
+use crate::common::many_containers::{
+    for_all, local_addresses, remove, start, start_and_remove_many,
+};
 use crate::common::mesh::{host_states, join_mesh, mesh, start_mesh};
 use crate::common::swarm::{change_address, network_names};
 use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
@@ -113,6 +115,38 @@ fn hosts_share_networks_without_managers() {
     wait_until(10, "the network can be removed", || {
         h3.sh("docker network rm my-net").status == 0
     });
+    for host in &hosts {
+        wait_until(5, "the network is gone", || {
+            !network_names(host).contains("my-net")
+        });
+    }
+    lab.assert_clean();
+}
+
+#[lab::test(full, busy, slow_links)]
+fn containers_that_start_at_once_get_the_last_addresses() {
+    if skip_on_docker("Docker has no mesh") {
+        return;
+    }
+    let lab = mesh(&[3]);
+    let hosts: [Host; 3] = lab.hosts();
+    let [h1, h2, _] = &hosts;
+    eventually_eq(15, "h1:own h2:direct h3:direct".into(), || host_states(h1));
+    eventually_eq(15, "h1:direct h2:own h3:direct".into(), || host_states(h2));
+    h1.ok("docker network create -d overlay --subnet 10.99.7.0/27 my-net");
+    wait_until(5, "h2 knows the network", || {
+        network_names(h2).contains("my-net")
+    });
+    // The second time, h2 has to ask for every address.
+    for host in [h1, h2] {
+        for_all(29, |number| start(host, number, "my-net"));
+        let addresses = BTreeSet::from_iter(local_addresses(host, "my-net"));
+        assert_eq!(addresses.len(), 29, "{addresses:?}");
+        let full = host.sh("docker run --rm --network my-net busybox true");
+        assert!(full.stderr.contains("all are in use"), "{}", full.stderr);
+        for_all(29, |number| remove(host, number));
+    }
+    h1.ok("docker network rm my-net");
     for host in &hosts {
         wait_until(5, "the network is gone", || {
             !network_names(host).contains("my-net")
