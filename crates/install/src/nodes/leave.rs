@@ -227,9 +227,9 @@ fn is_running(task: &Task) -> bool {
     task.status.state == "running"
 }
 
-/// Whether the task waits on a node for the next run of a periodic service, whose last run has succeeded.
+/// Whether a node has prepared the task for the next run of a periodic service, whose last run has succeeded.
 fn is_between_runs(task: &Task, tasks: &[Task]) -> bool {
-    if task.desired_state != "ready" || task.node_id.is_empty() {
+    if task.desired_state != "ready" || task.status.state != "ready" {
         return false;
     }
     // A global service has no slots, but one task on each node.
@@ -318,19 +318,20 @@ fn moving_slots(
         histories.entry(slot(task)).or_default().push(task);
     }
     histories.retain(|(id, _), history| {
-        let is_replica = services
-            .iter()
-            .any(|service| service.id == *id && service.spec.mode.replicated.is_some());
+        let service = services.iter().find(|service| service.id == *id);
+        let Some(service) = service.filter(|service| service.spec.mode.replicated.is_some()) else {
+            return false;
+        };
         let is_needed = history.iter().any(|task| is_wanted(task));
         let has_run_here = history.iter().any(|task| is_on(hosts, task));
         // A replacement that keeps failing pushes the task of a drained or paused node out of the history.
-        let policy = history[0].spec.restart_policy.as_ref();
+        let policy = service.spec.task_template.restart_policy.as_ref();
         let limit = match policy.and_then(|policy| policy.max_attempts) {
             Some(attempts @ 1..) => usize::try_from(attempts.saturating_add(1)).ok(),
             _ => history_limit,
         };
         let is_full = limit.is_some_and(|limit| history.len() >= limit);
-        is_replica && is_needed && (has_run_here || takes_no_tasks && is_full)
+        is_needed && (has_run_here || takes_no_tasks && is_full)
     });
     histories.into_keys().collect()
 }
@@ -502,6 +503,12 @@ fn whatever_would_end_or_lose_data_is_an_obstacle() {
         (replica(), bind("/etc/db", false), json!([]), ""),
         (replica(), bind("/srv/docker.sock", true), json!([]), ""),
         (replica(), bind("/var/run", true), json!([]), ""),
+        (
+            replica(),
+            bind("/run/media/disk", true),
+            json!([]),
+            "the data of db in /run/media/disk would stay behind",
+        ),
         (json!({"ID": "t"}), bind("/var/log", true), json!([]), ""),
         (
             replica(),

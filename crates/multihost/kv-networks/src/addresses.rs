@@ -8,7 +8,7 @@ use engine_types::network::IPAMConfig;
 use engine_types::{Error, Result};
 use ipam::Addresses;
 use ipnet::IpNet;
-use kv::Expected;
+use kv::{Entry, Expected};
 use peers::LocalEndpoints;
 
 use crate::errors;
@@ -16,6 +16,8 @@ use crate::reservations::{Reservations, is_abandoned, key, used_places};
 
 /// Attempts to guess a free address before all that are taken are read.
 const GUESSES: usize = 4;
+/// How often other containers may be faster with all addresses that were free.
+const RACES: usize = 64;
 
 impl Reservations {
     /// Reserves an address of each family that the network has. `wanted`: the addresses that the user chose.
@@ -100,7 +102,6 @@ impl Reservations {
         with_prefix(address, subnet)
     }
 
-    /// Takes an address at random, so that hosts that start containers at the same time rarely try the same one.
     async fn reserve_any(
         &self,
         network: &SharedNetwork,
@@ -109,34 +110,8 @@ impl Reservations {
         used: &BTreeSet<IpAddr>,
     ) -> Result<IpNet> {
         for (subnet, config) in subnets {
-            let mut free = free_addresses(subnet.subnet, config);
-            for address in subnet.gateway.iter().chain(used) {
-                let _ = free.claim(*address);
-            }
-            for attempt in 0.. {
-                if attempt == GUESSES {
-                    for (address, _) in self.taken(&network.id).await? {
-                        let _ = free.claim(address);
-                    }
-                }
-                let guess = random_address(subnet.subnet, config);
-                let address = match free.claim(guess) {
-                    Ok(()) => guess,
-                    // The gateway, for example, or one that was tried already.
-                    Err(_) if attempt < GUESSES => continue,
-                    Err(_) => match free.take() {
-                        Ok(address) => address,
-                        Err(_) => break,
-                    },
-                };
-                if self
-                    .put(&network.id, address, container, Expected::Absent)
-                    .await?
-                {
-                    return with_prefix(address, subnet);
-                }
-            }
-            if let Some(address) = self.take_over(network, container, subnet, used).await? {
+            let reserved = self.reserve_in(network, container, subnet, config, used);
+            if let Some(address) = reserved.await? {
                 return with_prefix(address, subnet);
             }
         }
@@ -152,6 +127,57 @@ impl Reservations {
         )))
     }
 
+    /// Takes an address at random, so that hosts that start containers at the same time rarely try the same one. Returns
+    /// `None` if the subnet is full.
+    async fn reserve_in(
+        &self,
+        network: &SharedNetwork,
+        container: &str,
+        subnet: &Subnet,
+        config: &IPAMConfig,
+        used: &BTreeSet<IpAddr>,
+    ) -> Result<Option<IpAddr>> {
+        let put = |address| self.put(&network.id, address, container, Expected::Absent);
+        let mut untried = free_addresses(subnet, config, used);
+        for _ in 0..GUESSES {
+            let guess = random_address(subnet.subnet, config);
+            if untried.claim(guess).is_ok() && put(guess).await? {
+                return Ok(Some(guess));
+            }
+        }
+        // While this container loses the addresses that were free, others may become free.
+        for _ in 0..RACES {
+            let taken = self.taken(&network.id).await?;
+            let mut free = free_addresses(subnet, config, used);
+            for (address, _) in &taken {
+                let _ = free.claim(*address);
+            }
+            let mut next = || {
+                let guess = random_address(subnet.subnet, config);
+                free.claim(guess)
+                    .map(|()| guess)
+                    .or_else(|_| free.take())
+                    .ok()
+            };
+            let mut was_full = true;
+            while let Some(address) = next() {
+                if put(address).await? {
+                    return Ok(Some(address));
+                }
+                was_full = false;
+            }
+            if was_full {
+                return self
+                    .take_over(network, container, subnet, used, taken)
+                    .await;
+            }
+        }
+        Err(Error::unavailable(format!(
+            "network {}: its free addresses are taken faster than this host can reserve one",
+            network.name
+        )))
+    }
+
     /// Takes an address from a host that is gone.
     async fn take_over(
         &self,
@@ -159,9 +185,11 @@ impl Reservations {
         container: &str,
         subnet: &Subnet,
         used: &BTreeSet<IpAddr>,
+        taken: Vec<(IpAddr, Entry)>,
     ) -> Result<Option<IpAddr>> {
+        // After the reservations, or a host that has just come would seem to be gone.
         let present = self.hosts.ids().await?;
-        for (address, entry) in self.taken(&network.id).await? {
+        for (address, entry) in taken {
             if subnet.subnet.contains(&address)
                 && !used.contains(&address)
                 && is_abandoned(&entry, &present)
@@ -181,9 +209,12 @@ impl Reservations {
     }
 }
 
-/// The addresses of a subnet that containers may get, as far as the network's settings say.
-fn free_addresses(subnet: IpNet, config: &IPAMConfig) -> Addresses {
-    let mut addresses = Addresses::new(subnet, config.ip_range.get());
+/// The addresses of a subnet that containers may get, as far as the network's settings and this host's endpoints say.
+fn free_addresses(subnet: &Subnet, config: &IPAMConfig, used: &BTreeSet<IpAddr>) -> Addresses {
+    let mut addresses = Addresses::new(subnet.subnet, config.ip_range.get());
+    for address in subnet.gateway.iter().chain(used) {
+        let _ = addresses.claim(*address);
+    }
     let reserved = config.auxiliary_addresses.iter().flat_map(BTreeMap::values);
     for address in reserved.filter_map(|ip| ip.get()) {
         let _ = addresses.claim(address);

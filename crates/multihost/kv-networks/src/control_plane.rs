@@ -50,8 +50,9 @@ impl StoreControlPlane {
 
     /// Fails if a host that is present has containers on the network.
     async fn check_unused(&self, network: &SharedNetwork) -> Result<()> {
-        let present = self.0.hosts.ids().await?;
         let holders = self.0.reservations.holders(&network.id).await?.into_iter();
+        // After the holders, or a host that has just come would seem to be gone.
+        let present = self.0.hosts.ids().await?;
         let holders = holders.filter(|holder| present.contains(&holder.host));
         let containers: Vec<_> = holders.map(|h| format!("{:.12}", h.container)).collect();
         match containers.is_empty() {

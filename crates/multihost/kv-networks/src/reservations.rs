@@ -39,8 +39,9 @@ pub struct Reservations {
     pub hosts: Hosts,
     /// This host's id.
     host: String,
-    /// Containers by the addresses that were reserved for them, until they have an endpoint.
-    joining: Mutex<BTreeMap<Place, String>>,
+    /// Addresses and the containers that they are reserved for, until those have an endpoint. Several containers may
+    /// compete for one address.
+    joining: Mutex<BTreeSet<(Place, String)>>,
 }
 
 impl Reservations {
@@ -52,11 +53,11 @@ impl Reservations {
         }
     }
 
-    fn joining(&self) -> MutexGuard<'_, BTreeMap<Place, String>> {
+    fn joining(&self) -> MutexGuard<'_, BTreeSet<(Place, String)>> {
         self.joining.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns false if another host was faster.
+    /// Returns false if another container was faster.
     pub async fn put(
         &self,
         network: &str,
@@ -64,9 +65,9 @@ impl Reservations {
         container: &str,
         expected: Expected,
     ) -> Result<bool> {
-        let place = (network.to_owned(), address);
+        let claim = ((network.to_owned(), address), container.to_owned());
         // Before the key exists, so that `release_unused` never takes it for a forgotten one.
-        let former = self.joining().insert(place.clone(), container.to_owned());
+        let is_new = self.joining().insert(claim.clone());
         let value = Reservation {
             host: self.host.clone(),
             container: container.to_owned(),
@@ -80,11 +81,9 @@ impl Reservations {
         {
             Ok(_) => Ok(true),
             Err(error) => {
-                let mut joining = self.joining();
-                match former {
-                    Some(former) => joining.insert(place, former),
-                    None => joining.remove(&place),
-                };
+                if is_new {
+                    self.joining().remove(&claim);
+                }
                 match error {
                     kv::Error::Conflict => Ok(false),
                     error => Err(errors::from_store(error)),
@@ -108,7 +107,7 @@ impl Reservations {
     /// Forgets addresses that were reserved for a container which did not join or has left.
     pub fn forget(&self, network: &str, container: &str) {
         self.joining()
-            .retain(|(of, _), holder| of != network || holder != container);
+            .retain(|((of, _), holder)| of != network || holder != container);
     }
 
     /// Deletes this host's reservations that no endpoint needs; with `""`, in all networks.
@@ -124,7 +123,11 @@ impl Reservations {
             .list(directory.trim_end_matches('/'))
             .await?;
         // A container that joins is first among `joining`, then among the endpoints, and for a moment among both.
-        let joining: BTreeSet<_> = self.joining().keys().cloned().collect();
+        let joining: BTreeSet<_> = self
+            .joining()
+            .iter()
+            .map(|(place, _)| place.clone())
+            .collect();
         let used = used_places(&local()).into_iter().map(|(_, place)| place);
         let used: BTreeSet<_> = used.collect();
         for entry in entries {
@@ -142,7 +145,7 @@ impl Reservations {
                 }
             }
         }
-        self.joining().retain(|place, _| !used.contains(place));
+        self.joining().retain(|(place, _)| !used.contains(place));
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use netstate::Mac;
 use peers::{LocalEndpoint, LocalEndpoints, News, PeerExchange as _};
 use proptest::collection::vec;
 use proptest::prelude::*;
+use tokio::time::sleep;
 
 use crate::Host;
 use crate::catalog::Catalog;
@@ -214,6 +215,85 @@ async fn hosts_start_many_containers_at_once() {
     // All but the network, its gateway and the broadcast address.
     assert_eq!(all.len(), 252);
     assert_eq!(all.into_iter().collect::<BTreeSet<_>>().len(), 252);
+}
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[tokio::test(start_paused = true)]
+async fn loser_of_an_address_leaves_it_to_the_winner_on_the_same_host() {
+    let store = Memory::default();
+    let host = TestHost::new(&store, "a");
+    let address = IpAddr::from([10, 0, 0, 2]);
+    let put = |container| {
+        host.reservations
+            .put("net", address, container, Expected::Absent)
+    };
+    host.store.set_delay(SECOND);
+    let winner = async {
+        sleep(SECOND / 2).await;
+        host.store.set_delay(Duration::ZERO);
+        put("winner").await
+    };
+    let results = tokio::join!(put("loser"), winner);
+    assert_eq!(results, (Ok(false), Ok(true)));
+    host.release().await;
+    assert_eq!(store.list("addresses").await.unwrap().len(), 1);
+    host.reservations.forget("net", "winner");
+    host.release().await;
+    assert_eq!(store.list("addresses").await.unwrap(), []);
+}
+
+/// Host `a` starts a container. After `requests` of its requests, host `b` stops the first of its `used`
+/// containers, and a new host asks for the address that ends in `wanted`. Returns the addresses of both new containers.
+async fn start_beside_a_new_host(
+    subnet: &str,
+    used: u8,
+    requests: u32,
+    wanted: u8,
+) -> [Option<IpNet>; 2] {
+    let store = Memory::default();
+    let network = network(subnet);
+    let [mut a, mut b, mut c] = ["a", "b", "c"].map(|name| TestHost::new(&store, name));
+    a.come().await;
+    b.come().await;
+    let reserve = async |host: &TestHost, container: &str, last: u8| {
+        let wanted = [IpAddr::from([10, 0, 0, last])];
+        let local = host.local();
+        let reserved = host
+            .reservations
+            .reserve(&network, container, &wanted, &local);
+        reserved.await.ok().map(|addresses| addresses[0])
+    };
+    for last in 2..2 + used {
+        let address = reserve(&b, &last.to_string(), last).await.unwrap();
+        b.containers.insert(last.to_string(), address);
+    }
+    a.store.set_delay(SECOND);
+    let others = async {
+        sleep(SECOND * requests + SECOND / 2).await;
+        b.stop().await;
+        c.come().await;
+        reserve(&c, "other", wanted).await
+    };
+    let ((), other) = tokio::join!(a.start("own", &network), others);
+    [a.containers.remove("own"), other]
+}
+
+#[tokio::test(start_paused = true)]
+async fn address_that_becomes_free_while_the_last_one_is_lost_is_found() {
+    for requests in (0..8).cycle().take(80) {
+        let [own, _] = start_beside_a_new_host("10.0.0.0/29", 4, requests, 6).await;
+        assert!(own.is_some(), "after {requests} requests");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_that_has_just_come_keeps_its_address() {
+    for requests in (0..8).cycle().take(80) {
+        let [own, other] = start_beside_a_new_host("10.0.0.0/30", 1, requests, 2).await;
+        assert!(other.is_some());
+        assert_eq!(own, None, "after {requests} requests");
+    }
 }
 
 #[tokio::test]

@@ -21,6 +21,7 @@ pub struct Memory {
     /// The number of the last change.
     changed: watch::Sender<u64>,
     is_down: watch::Sender<bool>,
+    delay: watch::Sender<Duration>,
 }
 
 #[derive(Default)]
@@ -38,6 +39,7 @@ impl Default for Memory {
             shared: Arc::default(),
             changed: watch::Sender::new(0),
             is_down: watch::Sender::new(false),
+            delay: watch::Sender::default(),
         }
     }
 }
@@ -47,6 +49,7 @@ impl Memory {
     pub fn another_host(&self) -> Self {
         Self {
             is_down: watch::Sender::new(false),
+            delay: watch::Sender::default(),
             ..self.clone()
         }
     }
@@ -54,6 +57,18 @@ impl Memory {
     /// From now on, every request of this host fails and its watches stand still; or all works again.
     pub fn set_down(&self, is_down: bool) {
         self.is_down.send_replace(is_down);
+    }
+
+    /// From now on, this host's `list` and `put` take this long to reach the store.
+    pub fn set_delay(&self, delay: Duration) {
+        self.delay.send_replace(delay);
+    }
+
+    async fn travel(&self) {
+        let delay = *self.delay.borrow();
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
     }
 
     /// Number of requests so far, without those of watches.
@@ -139,6 +154,7 @@ impl Store for Memory {
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<Entry>> {
+        self.travel().await;
         drop(self.request()?);
         Ok(self.below(directory))
     }
@@ -150,6 +166,7 @@ impl Store for Memory {
         expected: Expected,
         lease: Option<&Lease>,
     ) -> Result<u64> {
+        self.travel().await;
         let key = Keys::new("", "").stored(key)?;
         let mut shared = self.request()?;
         check(shared.entries.get(&key), expected)?;

@@ -56,7 +56,13 @@ async fn work(node: &Node, asker: HostId, question: Value) -> Result<Value> {
                         .await??
                 )
             }
-            Question::Needs(network) => containers()?.needs(&network).into(),
+            Question::Needs(network) => {
+                let is_needed = containers()?.needs(&network);
+                // Gossip may not have told the asker yet that the last endpoint is gone.
+                let endpoints = local.networks.local_endpoints();
+                let has_endpoints = endpoints.borrow().networks.contains_key(&network);
+                (is_needed && has_endpoints).into()
+            }
             Question::Settle => {
                 // The timeout must not end a change halfway.
                 let containers = containers()?.clone();

@@ -216,7 +216,7 @@ impl ControlPlane for MeshControlPlane {
             return Err(not_found(network));
         }
         let wanted: Vec<IpAddr> = addresses.iter().filter_map(|ip| ip.parse().ok()).collect();
-        let search = Search::new(&shared.id, container_id, wanted);
+        let search = Search::new(&shared.id, network, container_id, wanted);
         let given = find_addresses(&node, search).await?;
         if !self.note_attached(&node, &shared.id, container_id) {
             return self.attach(network, container_id, addresses).await;

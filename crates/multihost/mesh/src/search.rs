@@ -2,7 +2,8 @@
 //!
 //! Free addresses move while a search goes on: to a host that has refused already, or to this host for another container.
 //! So the network is full only if all owners have refused in one round, and no address has changed hands in that round.
-//! Each answer brings the owner's ring, which shows what it has passed on.
+//! Each answer brings the owner's ring, which shows what it has passed on. It does not show that a container has stopped, so
+//! a refusal means that each address was in use at some moment of the round.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,6 +21,8 @@ const MAX_ROUNDS: u32 = 64;
 
 pub struct Search {
     network: String,
+    /// What the user has called the network.
+    name: String,
     container: String,
     wanted: Vec<IpAddr>,
     rounds: u32,
@@ -38,9 +41,10 @@ pub enum Step {
 }
 
 impl Search {
-    pub fn new(network: &str, container: &str, wanted: Vec<IpAddr>) -> Self {
+    pub fn new(network: &str, name: &str, container: &str, wanted: Vec<IpAddr>) -> Self {
         Self {
             network: network.into(),
+            name: name.into(),
             container: container.into(),
             wanted,
             rounds: 0,
@@ -56,7 +60,7 @@ impl Search {
     }
 
     pub fn step(&mut self, own: &mut Member) -> Result<Step> {
-        let name = own.records().network_name(&self.network);
+        let name = &self.name;
         let record = own.records().networks.get(&self.network);
         let Some(record) = record.filter(|record| !record.removed) else {
             return Err(Error::not_found(format!("network {name} not found")));
@@ -102,14 +106,15 @@ impl Search {
         self.step(own)
     }
 
-    /// `is_chosen`: the owners were asked for an address that the user has chosen.
+    /// Says why none of the owners has given any address, or the one that the user has chosen.
     fn refusal(&self, records: &Records, owners: &BTreeSet<HostId>, is_chosen: bool) -> Error {
-        let network = records.network_name(&self.network);
-        let unreachable: Vec<&str> = records
-            .members()
-            .filter(|(id, _)| owners.contains(id) && self.unreachable.contains(id))
-            .map(|(_, host)| host.name.as_str())
+        let network = &self.name;
+        let mut unreachable: Vec<&str> = (owners & &self.unreachable)
+            .into_iter()
+            .filter(|id| !records.is_removed(*id))
+            .map(|id| records.hosts.get(&id).map_or("", |host| &host.name))
             .collect();
+        unreachable.sort_unstable();
         if !unreachable.is_empty() {
             return Error::unavailable(format!(
                 "network {network}: the free addresses belong to hosts that cannot be reached: {}. Remove those that are gone \

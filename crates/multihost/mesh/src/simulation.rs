@@ -85,7 +85,7 @@ impl Simulation {
         }
     }
 
-    fn create_network(&mut self, creator: HostId) {
+    fn create_network(&mut self, creator: HostId, subnets: u8) {
         self.created += 1;
         let id = format!("{:08x}", self.random.random::<u32>());
         let members: Vec<HostId> = self.hosts[&creator]
@@ -98,14 +98,15 @@ impl Simulation {
             .into_iter()
             .filter(|id| *id == creator || self.reaches(creator, *id))
             .collect();
+        let subnet = |number: u8| Subnet {
+            subnet: IpNet::new([10, 1, number, 0].into(), 27).unwrap(),
+            gateway: Some([10, 1, number, 1].into()),
+            vni: 1 + u32::from(number),
+        };
         let network = SharedNetwork {
             name: "net".into(),
             created: format!("{:04}", self.created),
-            subnets: vec![Subnet {
-                subnet: "10.1.0.0/27".parse().unwrap(),
-                gateway: "10.1.0.1".parse().ok(),
-                vni: 1,
-            }],
+            subnets: (0..subnets).map(subnet).collect(),
             id,
             ..SharedNetwork::default()
         };
@@ -139,7 +140,7 @@ impl Simulation {
     ) -> Result<()> {
         self.created += 1;
         let container = format!("c{}", self.created);
-        let mut search = Search::new(network, &container, wanted);
+        let mut search = Search::new(network, "net", &container, wanted);
         loop {
             match search.step(self.member(host))? {
                 Step::Found(addresses) => {
@@ -213,7 +214,7 @@ impl Simulation {
             }
             1 if self.created < 400 => {
                 let host = self.any_host();
-                self.create_network(host);
+                self.create_network(host, 1);
             }
             2 => {
                 for host in self.hosts.values_mut() {
@@ -349,12 +350,12 @@ fn no_address_is_given_out_twice_and_none_is_lost() {
     }
 }
 
-/// Four hosts that share a network with 29 addresses.
-fn with_network(seed: u64) -> (Simulation, Vec<HostId>, String) {
+/// Four hosts that share a network with 29 addresses in each subnet.
+fn with_network(seed: u64, subnets: u8) -> (Simulation, Vec<HostId>, String) {
     let mut simulation = Simulation::new(seed);
     simulation.settle();
     let hosts: Vec<HostId> = simulation.hosts.keys().copied().collect();
-    simulation.create_network(hosts[0]);
+    simulation.create_network(hosts[0], subnets);
     simulation.settle();
     let networks = &simulation.member(hosts[0]).records().networks;
     let network = networks.keys().next().unwrap().clone();
@@ -364,12 +365,17 @@ fn with_network(seed: u64) -> (Simulation, Vec<HostId>, String) {
 #[test]
 fn searches_at_the_same_time_find_the_last_addresses() {
     for seed in 0..100 {
-        let (mut simulation, hosts, network) = with_network(seed);
+        let (mut simulation, hosts, network) = with_network(seed, 1);
         let mut searches = Vec::new();
         // Either users choose all addresses, or none.
         for number in 2..31 {
             let wanted = (seed % 2 == 0).then_some(IpAddr::from([10, 1, 0, number]));
-            let search = Search::new(&network, &format!("s{number}"), Vec::from_iter(wanted));
+            let search = Search::new(
+                &network,
+                "net",
+                &format!("s{number}"),
+                Vec::from_iter(wanted),
+            );
             let host = hosts[simulation.random.random_range(0..2)];
             searches.push((host, search, None));
         }
@@ -404,7 +410,7 @@ fn searches_at_the_same_time_find_the_last_addresses() {
 
 #[test]
 fn refusal_says_who_has_the_free_addresses() {
-    let (mut simulation, hosts, network) = with_network(0);
+    let (mut simulation, hosts, network) = with_network(0, 1);
     let refusal = |simulation: &mut Simulation, wanted: &[IpAddr]| {
         let mut results =
             (0..30).map(|_| simulation.search(hosts[1], &network, wanted.to_vec(), false));
@@ -438,7 +444,7 @@ fn refusal_says_who_has_the_free_addresses() {
 
 #[test]
 fn only_addresses_in_the_subnet_count_for_an_owner() {
-    let (mut simulation, hosts, network) = with_network(0);
+    let (mut simulation, hosts, network) = with_network(0, 1);
     let wish = Wanted {
         network,
         subnet: 0,
@@ -448,4 +454,28 @@ fn only_addresses_in_the_subnet_count_for_an_owner() {
     simulation.ask(hosts[3], hosts[0], &wish, false);
     let owners = simulation.member(hosts[3]).owners(&wish);
     assert_eq!(owners, [hosts[1], hosts[2], hosts[0]]);
+}
+
+#[test]
+fn owners_are_asked_for_each_subnet() {
+    let (mut simulation, hosts, network) = with_network(0, 2);
+    for _ in 0..2 * 29 {
+        assert!(simulation.start_container(hosts[1], &network, false));
+    }
+}
+
+#[test]
+fn search_ends_although_addresses_keep_moving() {
+    let (mut simulation, hosts, network) = with_network(0, 1);
+    while simulation.start_container(hosts[0], &network, false) {}
+    let mut search = Search::new(&network, "net", "last", Vec::new());
+    // An address beyond the subnet is of no use to the search.
+    let mut records = simulation.member(hosts[0]).records().clone();
+    let error = (0..1000).find_map(|_| {
+        let rings = &mut records.networks.get_mut(&network).unwrap().rings;
+        rings[0].transfer(&(99..=99), hosts[0]);
+        simulation.member(hosts[1]).merge(records.clone(), 1);
+        search.step(simulation.member(hosts[1])).err()
+    });
+    assert!(error.unwrap().message.contains("taken faster"));
 }

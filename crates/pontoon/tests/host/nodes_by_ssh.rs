@@ -316,7 +316,26 @@ fn a_node_stays_while_a_service_needs_it() {
     });
     h1.ok("docker node update --availability pause h2");
     assert!(node(&leave, 1).contains("service web runs on no other node, or fails there"));
+    // With a maximum of attempts, that sets the length of the history.
+    h1.ok("docker service update -d --restart-max-attempts 1 --restart-window 1s web");
+    h1.ok("docker swarm update --task-history-limit 100");
+    assert!(node(&leave, 1).contains("service web runs on no other node, or fails there"));
     h1.ok("docker service rm web logs");
+
+    // A periodic service has succeeded on h2, but its next run lacks a folder on h1.
+    h1.ok(
+        "docker node update --availability active h2 && docker node update --availability pause h1",
+    );
+    h1.ok("docker service create -q --name report --restart-delay 1h --mount type=bind,src=/rows,dst=/rows,ro busybox sh -c 'until [ -e /rows/end ]; do sleep 1; done'");
+    h1.ok(
+        "docker node update --availability active h1 && docker node update --availability pause h2",
+    );
+    m2.ok("touch /rows/end");
+    wait_until(60, "h1 rejects the next run", || {
+        h1.ok("docker service ps report").contains("Rejected")
+    });
+    assert!(node(&leave, 1).contains("service report runs on no other node, or fails there"));
+    h1.ok("docker service rm report");
 
     // Periodic services are not in the way, although none of their tasks runs.
     h1.ok("docker node update --availability active h2");

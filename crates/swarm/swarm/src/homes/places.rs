@@ -65,7 +65,10 @@ fn keeps_data(mount: &pb::Mount) -> bool {
 /// Whether `path` is in a folder that a boot empties, or that the kernel fills.
 pub fn is_without_data(path: &str) -> bool {
     let folders = ["/dev", "/proc", "/run", "/sys", "/var/run", "/var/lock"];
-    folders.iter().any(|top| Path::new(path).starts_with(top))
+    let is_below = |top: &&str| Path::new(path).starts_with(top);
+    // udisks mounts disks there.
+    let disks = ["/run/media", "/var/run/media"];
+    folders.iter().any(is_below) && !disks.iter().any(is_below)
 }
 
 /// Lists the named local volumes, with their templates.
