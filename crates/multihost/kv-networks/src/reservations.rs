@@ -130,6 +130,8 @@ impl Reservations {
             .collect();
         let used = used_places(&local()).into_iter().map(|(_, place)| place);
         let used: BTreeSet<_> = used.collect();
+        // Before any wait, after which such an address may be another container's.
+        self.joining().retain(|(place, _)| !used.contains(place));
         for entry in entries {
             let is_own = read(&entry).is_some_and(|reservation| reservation.host == self.host);
             let place = place(&entry.key).filter(|_| is_own);
@@ -145,7 +147,6 @@ impl Reservations {
                 }
             }
         }
-        self.joining().retain(|(place, _)| !used.contains(place));
         Ok(())
     }
 

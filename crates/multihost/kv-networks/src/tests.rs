@@ -243,6 +243,35 @@ async fn loser_of_an_address_leaves_it_to_the_winner_on_the_same_host() {
     assert_eq!(store.list("addresses").await.unwrap(), []);
 }
 
+#[tokio::test(start_paused = true)]
+async fn slow_release_spares_the_next_holder_of_an_address() {
+    let store = Memory::default();
+    let mut host = TestHost::new(&store, "a");
+    let put = |last, container| {
+        let address = IpAddr::from([10, 0, 0, last]);
+        host.reservations
+            .put("net", address, container, Expected::Absent)
+    };
+    host.containers
+        .insert("former".into(), "10.0.0.2/24".parse().unwrap());
+    put(2, "former").await.unwrap();
+    put(3, "forgotten").await.unwrap();
+    host.reservations.forget("net", "forgotten");
+    let release_all = || host.reservations.release_unused("net", Arc::default);
+    host.store.set_delay(SECOND);
+    // While the release deletes the forgotten key, one container stops and another one gets its address.
+    let meanwhile = async {
+        sleep(SECOND + SECOND / 2).await;
+        host.store.set_delay(Duration::ZERO);
+        host.reservations.forget("net", "former");
+        release_all().await.unwrap();
+        assert!(put(2, "next").await.unwrap());
+    };
+    tokio::join!(host.release(), meanwhile);
+    release_all().await.unwrap();
+    assert_eq!(store.list("addresses").await.unwrap().len(), 1);
+}
+
 /// Host `a` starts a container. After `requests` of its requests, host `b` stops the first of its `used`
 /// containers, and a new host asks for the address that ends in `wanted`. Returns the addresses of both new containers.
 async fn start_beside_a_new_host(

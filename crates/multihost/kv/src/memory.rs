@@ -59,7 +59,7 @@ impl Memory {
         self.is_down.send_replace(is_down);
     }
 
-    /// From now on, this host's `list` and `put` take this long to reach the store.
+    /// From now on, this host's `list`, `put` and `delete` take this long to reach the store.
     pub fn set_delay(&self, delay: Duration) {
         self.delay.send_replace(delay);
     }
@@ -189,6 +189,7 @@ impl Store for Memory {
     }
 
     async fn delete(&self, key: &str, expected: Expected) -> Result<()> {
+        self.travel().await;
         let mut shared = self.request()?;
         check(shared.entries.get(key), expected)?;
         if shared.entries.remove(key).is_some() {

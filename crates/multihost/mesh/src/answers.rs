@@ -61,7 +61,8 @@ async fn work(node: &Node, asker: HostId, question: Value) -> Result<Value> {
                 // Gossip may not have told the asker yet that the last endpoint is gone.
                 let endpoints = local.networks.local_endpoints();
                 let has_endpoints = endpoints.borrow().networks.contains_key(&network);
-                (is_needed && has_endpoints).into()
+                let has_addresses = node.change(|own| own.has_addresses(&network)).await?;
+                (is_needed && (has_endpoints || has_addresses)).into()
             }
             Question::Settle => {
                 // The timeout must not end a change halfway.

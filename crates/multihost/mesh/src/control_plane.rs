@@ -276,14 +276,16 @@ async fn name_if_it_needs(node: &Node, peer: PeerInfo, network: &str) -> Option<
 
 async fn find_addresses(node: &Node, mut search: Search) -> Result<Vec<IpNet>> {
     loop {
-        let step = node.change(|own| search.step(own)).await.map_err(failed)?;
+        let connected = node.connected();
+        let step = node
+            .change(|own| search.step(own, &connected))
+            .await
+            .map_err(failed)?;
         let (owner, wish) = match step? {
             Step::Found(given) => return Ok(given),
             Step::Ask(owner, wish) => (owner, wish),
         };
-        if !node.connected().contains(&owner) {
-            search.note_unreachable(owner);
-        } else if let Err(error) = ask(node, owner, &Message::Give(wish)).await {
+        if let Err(error) = ask(node, owner, &Message::Give(wish)).await {
             let records = node.records();
             debug!(
                 host = records.hosts.get(&owner).map(|host| &host.name),

@@ -308,6 +308,11 @@ impl Member {
             .min_by_key(shortness)
     }
 
+    /// Whether a container of this host has an address in the network, also one that is still starting.
+    pub fn has_addresses(&self, network: &str) -> bool {
+        self.in_use.get(network).is_some_and(|all| !all.is_empty())
+    }
+
     pub fn release(&mut self, network: &str, container: &str) {
         if let Some(containers) = self.in_use.get_mut(network) {
             containers.remove(container);

@@ -59,7 +59,7 @@ impl Search {
         self.unreachable.insert(host);
     }
 
-    pub fn step(&mut self, own: &mut Member) -> Result<Step> {
+    pub fn step(&mut self, own: &mut Member, connected: &BTreeSet<HostId>) -> Result<Step> {
         let name = &self.name;
         let record = own.records().networks.get(&self.network);
         let Some(record) = record.filter(|record| !record.removed) else {
@@ -81,20 +81,15 @@ impl Search {
         if self.asked.is_empty() {
             self.rings = rings.clone();
         }
-        let is_chosen = wishes.iter().any(|wish| wish.address.is_some());
-        let mut owners = BTreeSet::new();
-        for wish in wishes {
-            for owner in own.owners(&wish) {
-                let can_answer =
-                    !own.records().is_removed(owner) && !self.unreachable.contains(&owner);
-                if can_answer && self.asked.insert((owner, wish.subnet)) {
-                    return Ok(Step::Ask(owner, wish));
+        for wish in &wishes {
+            for owner in own.owners(wish) {
+                if self.can_ask(own, connected, owner) && self.asked.insert((owner, wish.subnet)) {
+                    return Ok(Step::Ask(owner, wish.clone()));
                 }
-                owners.insert(owner);
             }
         }
         if rings == self.rings {
-            return Err(self.refusal(own.records(), &owners, is_chosen));
+            return Err(self.refusal(own, connected, &wishes));
         }
         self.rounds += 1;
         if self.rounds == MAX_ROUNDS {
@@ -103,29 +98,46 @@ impl Search {
             )));
         }
         self.asked.clear();
-        self.step(own)
+        self.step(own, connected)
     }
 
-    /// Says why none of the owners has given any address, or the one that the user has chosen.
-    fn refusal(&self, records: &Records, owners: &BTreeSet<HostId>, is_chosen: bool) -> Error {
+    fn can_ask(&self, own: &Member, connected: &BTreeSet<HostId>, host: HostId) -> bool {
+        let is_removed = own.records().is_removed(host);
+        connected.contains(&host) && !is_removed && !self.unreachable.contains(&host)
+    }
+
+    /// Says why none of the owners has fulfilled a wish.
+    fn refusal(&self, own: &Member, connected: &BTreeSet<HostId>, wishes: &[Wanted]) -> Error {
         let network = &self.name;
-        let mut unreachable: Vec<&str> = (owners & &self.unreachable)
-            .into_iter()
-            .filter(|id| !records.is_removed(*id))
-            .map(|id| records.hosts.get(&id).map_or("", |host| &host.name))
-            .collect();
-        unreachable.sort_unstable();
-        if !unreachable.is_empty() {
+        let records = own.records();
+        let is_chosen = wishes.iter().any(|wish| wish.address.is_some());
+        let subject = match is_chosen {
+            true => "the chosen address belongs",
+            false => "the remaining addresses belong",
+        };
+        let owners = BTreeSet::from_iter(wishes.iter().flat_map(|wish| own.owners(wish)));
+        let is_silent = |id: &HostId| {
+            *id != own.id() && !records.is_removed(*id) && !self.can_ask(own, connected, *id)
+        };
+        let silent = Vec::from_iter(owners.iter().copied().filter(is_silent));
+        if !silent.is_empty() {
             return Error::unavailable(format!(
-                "network {network}: the free addresses belong to hosts that cannot be reached: {}. Remove those that are gone \
-                 for good with `pontoon mesh rm`",
-                unreachable.join(", ")
+                "network {network}: {subject} to hosts that cannot be reached: {}. Remove those that are gone for good \
+                 with `pontoon mesh rm`, and run `pontoon doctor` on the others",
+                names(records, &silent)
             ));
         }
         if owners.iter().any(|owner| records.is_removed(*owner)) {
+            let silent = Vec::from_iter(records.hosts.keys().copied().filter(is_silent));
+            let advice = match silent.is_empty() {
+                true => "Try again in a few seconds".into(),
+                false => format!(
+                    "These hosts have to answer first: {}",
+                    names(records, &silent)
+                ),
+            };
             return Error::unavailable(format!(
-                "network {network}: the free addresses belong to a removed host. They can be used a few seconds after all \
-                 hosts of `pontoon mesh ls` are connected"
+                "network {network}: {subject} to a removed host. {advice}"
             ));
         }
         if is_chosen {
@@ -133,8 +145,20 @@ impl Search {
                 "Address already in use on another host of network {network}"
             ));
         }
+        let record = records.networks.get(&self.network);
+        let subnets = wishes
+            .iter()
+            .filter_map(|wish| Some(record?.network.subnets.get(wish.subnet)?.subnet.to_string()));
         Error::unavailable(format!(
-            "could not find an available IP address on network {network}: all are in use"
+            "could not find an available IP address on network {network}: all are in use in {}",
+            Vec::from_iter(subnets).join(", ")
         ))
     }
+}
+
+fn names(records: &Records, hosts: &[HostId]) -> String {
+    let known = hosts.iter().filter_map(|id| records.hosts.get(id));
+    let mut names = Vec::from_iter(known.map(|host| host.name.as_str()));
+    names.sort_unstable();
+    names.join(", ")
 }

@@ -142,7 +142,7 @@ impl Simulation {
         let container = format!("c{}", self.created);
         let mut search = Search::new(network, "net", &container, wanted);
         loop {
-            match search.step(self.member(host))? {
+            match self.search_step(host, &mut search)? {
                 Step::Found(addresses) => {
                     let containers = &mut self.hosts.get_mut(&host).unwrap().containers;
                     containers.insert((network.to_owned(), container), addresses);
@@ -157,11 +157,14 @@ impl Simulation {
         }
     }
 
+    fn search_step(&mut self, host: HostId, search: &mut Search) -> Result<Step> {
+        let all = self.hosts.keys().copied();
+        let connected = all.filter(|other| self.reaches(host, *other)).collect();
+        search.step(self.member(host), &connected)
+    }
+
     /// Returns whether the owner has answered.
     fn ask(&mut self, host: HostId, owner: HostId, wish: &Wanted, lossy: bool) -> bool {
-        if !self.reaches(host, owner) {
-            return false;
-        }
         self.tell(host, owner);
         self.member(owner).give(wish, host);
         // The answer may be lost: then the new owner hears of its addresses later.
@@ -387,7 +390,7 @@ fn searches_at_the_same_time_find_the_last_addresses() {
                 assert!(simulation.ask(*host, owner, &wish, false));
                 continue;
             }
-            match search.step(simulation.member(*host)) {
+            match simulation.search_step(*host, search) {
                 Ok(Step::Ask(owner, wish)) => *question = Some((owner, wish)),
                 Ok(Step::Found(addresses)) => {
                     found.extend(addresses);
@@ -404,7 +407,7 @@ fn searches_at_the_same_time_find_the_last_addresses() {
         }
         assert_eq!(found.len(), 29, "seed {seed}");
         let full = simulation.search(hosts[3], &network, Vec::new(), false);
-        assert!(full.unwrap_err().message.ends_with("all are in use"));
+        assert!(full.unwrap_err().message.ends_with("in use in 10.1.0.0/27"));
     }
 }
 
@@ -421,6 +424,9 @@ fn refusal_says_who_has_the_free_addresses() {
     simulation
         .member(hosts[0])
         .describe(|own| own.name = "first".into());
+    simulation
+        .member(hosts[2])
+        .describe(|own| own.name = "third".into());
     simulation.settle();
     simulation.hosts.remove(&hosts[0]);
     for wanted in [&chosen[..], &[]] {
@@ -430,14 +436,19 @@ fn refusal_says_who_has_the_free_addresses() {
     simulation.member(hosts[1]).remove_host(hosts[0]);
     for wanted in [&chosen[..], &[]] {
         let message = refusal(&mut simulation, wanted);
-        assert!(message.contains("belong to a removed host"), "{message}");
+        assert!(
+            message.contains("to a removed host. Try again"),
+            "{message}"
+        );
     }
+    simulation.hosts.get_mut(&hosts[2]).unwrap().side = 1;
+    assert!(refusal(&mut simulation, &chosen).ends_with("answer first: third"));
     simulation.settle();
     simulation
         .search(hosts[2], &network, chosen.to_vec(), false)
         .unwrap();
     assert!(refusal(&mut simulation, &chosen).contains("in use on another host"));
-    assert!(refusal(&mut simulation, &[]).ends_with("all are in use"));
+    assert!(refusal(&mut simulation, &[]).ends_with("in use in 10.1.0.0/27"));
     simulation.member(hosts[1]).remove_network(&network);
     assert_eq!(refusal(&mut simulation, &[]), "network net not found");
 }
@@ -475,7 +486,7 @@ fn search_ends_although_addresses_keep_moving() {
         let rings = &mut records.networks.get_mut(&network).unwrap().rings;
         rings[0].transfer(&(99..=99), hosts[0]);
         simulation.member(hosts[1]).merge(records.clone(), 1);
-        search.step(simulation.member(hosts[1])).err()
+        simulation.search_step(hosts[1], &mut search).err()
     });
     assert!(error.unwrap().message.contains("taken faster"));
 }
