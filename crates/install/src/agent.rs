@@ -18,6 +18,8 @@ use crate::ports;
 use crate::protocol::{ApiCall, Installed, Membership, Reply, Request, ask, get, release};
 use crate::run::{call, is_installed};
 
+const TMPFS: i128 = 0x0102_1994;
+
 struct Agent {
     manual: Manual,
     mesh_settings: fn() -> Result<MeshSettings>,
@@ -405,11 +407,23 @@ async fn check(is_chosen: fn(&str) -> bool) -> Result<()> {
     Ok(())
 }
 
-fn has_data(path: &str) -> io::Result<bool> {
-    match std::fs::metadata(path) {
-        Ok(found) if found.is_dir() => Ok(std::fs::read_dir(path)?.next().is_some()),
-        Ok(found) => Ok(found.len() > 0),
-        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(false),
-        Err(error) => Err(error),
+/// Answers [`Request::HasData`].
+fn has_data(path: &str) -> io::Result<Option<bool>> {
+    let real = match std::fs::canonicalize(path) {
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => {
+            return Ok((!swarm_node::is_without_data(path)).then_some(false));
+        }
+        real => real?,
+    };
+    let system = rustix::fs::statfs(&real)?;
+    // A disk can be mounted below `/run`. The kernel's file systems have no blocks.
+    let is_disk = system.f_blocks > 0 && i128::from(system.f_type) != TMPFS;
+    if swarm_node::is_without_data(&real.to_string_lossy()) && !is_disk {
+        return Ok(None);
     }
+    let found = std::fs::metadata(&real)?;
+    if found.is_dir() {
+        return Ok(Some(std::fs::read_dir(&real)?.next().is_some()));
+    }
+    Ok(found.is_file().then_some(found.len() > 0))
 }

@@ -57,7 +57,8 @@ pub enum Request {
     Upgrade,
     /// Fails if Pontoon could not be removed.
     CheckRemoval,
-    /// Answered by whether the host has this folder or file, with anything in it.
+    /// Answered by whether the host has this folder or file, with anything in it. `null` for what never holds data: a
+    /// socket, a device, or a file system in memory below a system folder.
     HasData(String),
     /// Removes Pontoon, or its package. The data root stays.
     Remove,

@@ -120,13 +120,13 @@ impl Leave {
 "it is in another swarm, or was removed from this one. In that case, run docker swarm leave --force and pontoon install --undo on it")?;
         remote.ask(Request::CheckRemoval).await?;
         if !self.force {
-            let running: Vec<Summary> = remote.get("/containers/json").await?;
-            let mut tasks: Vec<Task> = manager.get("/tasks").await?;
+            let mut running: Vec<Summary> = remote.get("/containers/json").await?;
+            let tasks: Vec<Task> = manager.get("/tasks").await?;
             let services: Vec<Service> = manager.get("/services").await?;
             let mut found = idle_data(&mut remote, &node, &services, &tasks).await?;
-            tasks.retain(|task| task.node_id == node.id);
             let mut copies: Vec<VolumeCopy> = manager.get("/pontoon/volumes").await?;
             copies.retain(|copy| copy.node_id == node.id);
+            drop_mounts_without_data(&mut remote, &mut running, &tasks).await?;
             found.extend(obstacles(&running, &tasks, &copies));
             ensure!(
                 found.is_empty(),
@@ -152,6 +152,12 @@ impl Leave {
                 .map_or(id, |service| &service.spec.annotations.name)
                 .to_owned()
         };
+        // Otherwise, the first one's tasks could move to the next one.
+        for (_, node) in hosts.iter().skip(1) {
+            if node.spec.availability == "active" {
+                manager.set(&node.id, "Availability", "pause").await?;
+            }
+        }
         for (remote, node) in hosts {
             check_interrupt()?;
             report(&remote.name, "move its tasks to other nodes");
@@ -280,12 +286,11 @@ async fn idle_data(
         let is_elsewhere = here().next().is_none() && own().any(is_running);
         let container = service.spec.task_template.container_spec.iter();
         for mount in container.flat_map(|one| one.mounts.iter().flatten()) {
-            if mount.r#type != "bind" || mount.read_only || !may_hold_data(&mount.source) {
+            if mount.r#type != "bind" || mount.read_only {
                 continue;
             }
             let path = fixed_part(&mount.source);
-            let has_data = remote.ask(Request::HasData(path.into())).await?;
-            if !serde_json::from_value::<bool>(has_data)? {
+            if has_data(remote, path).await? != Some(true) {
                 continue;
             }
             if is_elsewhere {
@@ -322,7 +327,13 @@ fn moving_slots(
         let Some(service) = service.filter(|service| service.spec.mode.replicated.is_some()) else {
             return false;
         };
-        let is_needed = history.iter().any(|task| is_wanted(task));
+        // After an earlier drain, the replacements may have used up the restart attempts.
+        let last = history.iter().max_by_key(|task| &task.meta.created_at);
+        let has_given_up = last.is_some_and(|last| {
+            last.desired_state == "shutdown" && last.status.state != "complete"
+        });
+        let is_needed =
+            history.iter().any(|task| is_wanted(task)) || takes_no_tasks && has_given_up;
         let has_run_here = history.iter().any(|task| is_on(hosts, task));
         // A replacement that keeps failing pushes the task of a drained or paused node out of the history.
         let policy = service.spec.task_template.restart_policy.as_ref();
@@ -344,11 +355,65 @@ fn fixed_part(path: &str) -> &str {
     }
 }
 
-fn may_hold_data(path: &str) -> bool {
-    !path.ends_with(".sock") && !swarm_node::is_without_data(path)
+async fn has_data(remote: &mut Remote, path: &str) -> Result<Option<bool>> {
+    let answer = remote.ask(Request::HasData(path.into())).await?;
+    Ok(serde_json::from_value(answer)?)
 }
 
-/// Says what would end for good, or lose its data. All arguments are of one node.
+fn task_of<'a>(container: &Summary, tasks: &'a [Task]) -> Option<&'a Task> {
+    let id = container.labels.as_ref()?.get("com.docker.swarm.task.id")?;
+    tasks.iter().find(|task| task.id == *id)
+}
+
+/// An empty folder stays in the list, because a program may write its data when it stops.
+async fn drop_mounts_without_data(
+    remote: &mut Remote,
+    running: &mut [Summary],
+    tasks: &[Task],
+) -> Result<()> {
+    for container in running {
+        if task_of(container, tasks).is_none_or(|task| task.slot == 0) {
+            continue;
+        }
+        let mut kept = Vec::new();
+        for mount in container.mounts.take().into_iter().flatten() {
+            let is_written_bind = mount.r#type == "bind" && mount.rw;
+            if !is_written_bind || has_data(remote, &mount.source).await?.is_some() {
+                kept.push(mount);
+            }
+        }
+        container.mounts = Some(kept);
+    }
+    Ok(())
+}
+
+/// Whether the task's restart policy may allow no replacement, for which a drain needs an attempt too. The API does not
+/// show all that the leader goes by, so this may count more attempts than it does.
+fn has_used_its_attempts(task: &Task, tasks: &[Task]) -> bool {
+    let Some(policy) = &task.spec.restart_policy else {
+        return false;
+    };
+    let Some(maximum @ 1..) = policy.max_attempts else {
+        return false;
+    };
+    let created = |task: &Task| {
+        let time = task.meta.created_at.as_str().parse::<jiff::Timestamp>();
+        time.map_or(0, |time| time.as_nanosecond())
+    };
+    let mut starts: Vec<i128> = tasks
+        .iter()
+        .filter(|other| slot(other) == slot(task) && other.spec == task.spec)
+        .map(created)
+        .collect();
+    starts.sort_unstable();
+    let window = i128::from(policy.window.unwrap_or(0));
+    // The first task is not a restart.
+    let restarts = starts.into_iter().skip(1);
+    let attempts = restarts.filter(|at| window == 0 || at + window > created(task));
+    attempts.count() as u64 >= maximum
+}
+
+/// Says what would end for good, or lose its data. The containers and the copies are those of one node.
 fn obstacles(running: &[Summary], tasks: &[Task], copies: &[VolumeCopy]) -> Vec<String> {
     let mut found = Vec::new();
     // A service that is scaled to 0, or that waits for this node, has no container here.
@@ -363,9 +428,7 @@ fn obstacles(running: &[Summary], tasks: &[Task], copies: &[VolumeCopy]) -> Vec<
     for container in running {
         let first = container.names.iter().flatten().next();
         let name = first.unwrap_or(&container.id).trim_start_matches('/');
-        let labels = container.labels.as_ref();
-        let id = labels.and_then(|labels| labels.get("com.docker.swarm.task.id"));
-        let Some(task) = tasks.iter().find(|task| Some(&task.id) == id) else {
+        let Some(task) = task_of(container, tasks) else {
             found.push(format!("{name} is no task, and would end"));
             continue;
         };
@@ -381,10 +444,15 @@ fn obstacles(running: &[Summary], tasks: &[Task], copies: &[VolumeCopy]) -> Vec<
                 "{name} has the restart condition none, and would not be replaced"
             ));
         }
+        if is_replica && has_used_its_attempts(task, tasks) {
+            found.push(format!(
+                "{name} has used its restart attempts, and would not be replaced"
+            ));
+        }
         for mount in container.mounts.iter().flatten().filter(|mount| mount.rw) {
             let place = match mount.r#type.as_str() {
                 "volume" if mount.driver == "local" => &mount.name,
-                "bind" if is_replica && may_hold_data(&mount.source) => &mount.source,
+                "bind" if is_replica => &mount.source,
                 _ => continue,
             };
             let copy = copies.iter().find(|copy| copy.name == *place);
@@ -501,14 +569,6 @@ fn whatever_would_end_or_lose_data_is_an_obstacle() {
             "the data of db in data would stay behind",
         ),
         (replica(), bind("/etc/db", false), json!([]), ""),
-        (replica(), bind("/srv/docker.sock", true), json!([]), ""),
-        (replica(), bind("/var/run", true), json!([]), ""),
-        (
-            replica(),
-            bind("/run/media/disk", true),
-            json!([]),
-            "the data of db in /run/media/disk would stay behind",
-        ),
         (json!({"ID": "t"}), bind("/var/log", true), json!([]), ""),
         (
             replica(),
@@ -549,5 +609,32 @@ fn whatever_would_end_or_lose_data_is_an_obstacle() {
         ),
     ] {
         assert_eq!(found(task, mount, copies), expected);
+    }
+}
+
+#[test]
+fn only_restarts_of_the_same_spec_within_the_window_are_attempts() {
+    use serde_json::{from_value, json};
+
+    let task = |minute: u8, maximum: u8, window_minutes: i64| -> Task {
+        let policy = json!({"MaxAttempts": maximum, "Window": window_minutes * 60_000_000_000});
+        let created = format!("2027-01-01T00:{minute:02}:00Z");
+        from_value(json!({"Slot": 1, "CreatedAt": created, "Spec": {"RestartPolicy": policy}}))
+            .unwrap()
+    };
+    for (maximum, window, expected) in [
+        (0, 0, false),
+        (2, 0, true),
+        (3, 0, false),
+        (2, 5, false),
+        (2, 15, true),
+    ] {
+        let mut tasks = Vec::from([10, 20, 30].map(|minute| task(minute, maximum, window)));
+        tasks.push(task(0, 9, 0));
+        assert_eq!(
+            has_used_its_attempts(&tasks[2], &tasks),
+            expected,
+            "{maximum} in {window}"
+        );
     }
 }

@@ -278,10 +278,14 @@ fn a_node_stays_while_a_service_needs_it() {
     h1.ok("docker service rm proxy");
 
     m2.ok("mkdir -p /rows/1 /empty && touch /rows/1/first && echo row >/table");
+    // The machine's root is in memory, so an overlay stands for the disk.
+    m2.ok("mkdir /run/disk && mount -t overlay -o lowerdir=/rows:/srv disk /run/disk && ln -s /rows /run/link");
     for (name, folder) in [
         ("db", "/rows/1"),
         ("shards", "/rows/{{.Task.Slot}}"),
         ("file", "/table"),
+        ("disk", "/run/disk"),
+        ("link", "/run/link"),
         ("unused", "/empty"),
         ("unused-too", "/run"),
     ] {
@@ -292,7 +296,9 @@ fn a_node_stays_while_a_service_needs_it() {
     assert!(refusal.contains("shards may have data in /rows/,"));
     assert!(refusal.contains("file may have data in /table,"));
     assert!(!refusal.contains("unused"));
-    h1.ok("docker service rm db shards file");
+    assert!(refusal.contains("disk may have data in /run/disk,"));
+    assert!(refusal.contains("link may have data in /run/link,"));
+    h1.ok("docker service rm db shards file disk link");
     m2.ok("rmdir /empty && ln -s empty /empty");
     assert!(node(&leave, 1).contains("cannot read /empty"));
     m2.ok("rm /empty");
@@ -336,6 +342,23 @@ fn a_node_stays_while_a_service_needs_it() {
     });
     assert!(node(&leave, 1).contains("service report runs on no other node, or fails there"));
     h1.ok("docker service rm report");
+
+    // A drain would end a task that has no restart attempt left.
+    h1.ok("docker node update --availability active h2");
+    h1.ok(&format!("{create} --name once --restart-max-attempts 1 --restart-delay 1s --mount type=bind,src=/var/run/docker.sock,dst=/socket --mount type=bind,src=/proc,dst=/host busybox sleep 1d"));
+    let killed = h2.ok("docker kill $(docker ps -qf name=once)");
+    wait_until(60, "the task is replaced", || {
+        let running = h2.ok("docker ps -qf name=once");
+        !running.is_empty() && running != killed
+    });
+    let refusal = node(&leave, 1);
+    assert!(refusal.contains("has used its restart attempts"));
+    assert!(!refusal.contains("would stay behind"));
+    h2.ok("test -n \"$(docker ps -qf name=once)\"");
+    h1.ok("docker node update --availability drain h2");
+    eventually_eq(60, String::new(), || h2.ok("docker ps -q"));
+    assert!(node(&leave, 1).contains("service once runs on no other node"));
+    h1.ok("docker service rm once");
 
     // Periodic services are not in the way, although none of their tasks runs.
     h1.ok("docker node update --availability active h2");

@@ -184,3 +184,9 @@ pub(super) fn task_of(service: &pb::Service, slot: u64) -> pb::Task {
         ..Default::default()
     }
 }
+
+#[test]
+fn disks_below_run_have_data() {
+    assert!(is_without_data("/var/run/docker.sock"));
+    assert!(!is_without_data("/run/media/admin/disk"));
+}
