@@ -168,7 +168,13 @@ fn play(duration: Duration) {
             }
         }
         lab.network().heal().unwrap();
-        let faults = lasting_faults(|| audit::Site::observe(lab.network(), &scope)?.faults());
+        let mut audit = || lasting_faults(|| audit::Site::observe(lab.network(), &scope)?.faults());
+        let mut faults = audit();
+        // If the service stops between `CreateEndpoint` and `Join`, it keeps the record for a minute, as `Join` may still come.
+        if !faults.is_empty() && faults.iter().all(|fault| fault.contains(" records for ")) {
+            std::thread::sleep(Duration::from_secs(30));
+            faults = audit();
+        }
         assert!(faults.is_empty(), "{faults:#?}");
         if !may_lose {
             assert_eq!(monitor.lost(), Vec::<String>::new());
