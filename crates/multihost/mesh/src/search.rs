@@ -21,7 +21,7 @@ const MAX_ROUNDS: u32 = 64;
 
 pub struct Search {
     network: String,
-    /// What the user has called the network.
+    /// The name or id that the user gave, which errors repeat.
     name: String,
     container: String,
     wanted: Vec<IpAddr>,
