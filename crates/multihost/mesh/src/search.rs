@@ -122,8 +122,8 @@ impl Search {
         let silent = Vec::from_iter(owners.iter().copied().filter(is_silent));
         if !silent.is_empty() {
             return Error::unavailable(format!(
-                "network {network}: {subject} to hosts that cannot be reached: {}. Remove those that are gone for good \
-                 with `pontoon mesh rm`, and run `pontoon doctor` on the others",
+                "network {network}: the free addresses belong to hosts that cannot be reached: {}. Remove those that are gone \
+                 for good with `pontoon mesh rm`, and run `pontoon doctor` on the others",
                 names(records, &silent)
             ));
         }
