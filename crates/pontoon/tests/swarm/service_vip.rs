@@ -353,3 +353,125 @@ fn sockets_and_gateways_reach_a_service_at_an_address_that_no_task_has() {
     drop((clients, server));
     lab.assert_clean();
 }
+
+/// Sends datagrams to its arguments. Each flow gets three, and new flows begin all the time.
+const UDP_FLOWS: &str = "import socket, sys, time
+to = [(socket.socket(socket.getaddrinfo(a, 7)[0][0], socket.SOCK_DGRAM), a) for a in sys.argv[1:]]
+print('sending', flush=True)
+for port in range(10_000_000):
+    time.sleep(0.00001)
+    for s, address in to:
+        for age in 0, 100, 1000: s.sendto(b'?', (address, 1 + (port - age) % 60000))";
+/// Sends one datagram from port 5000 to port 7 of its argument, and prints the error.
+const ONE_DATAGRAM: &str = "import socket, sys
+s = socket.socket(socket.getaddrinfo(sys.argv[1], 7)[0][0], socket.SOCK_DGRAM)
+s.settimeout(float(sys.argv[2]))
+s.bind(('', 5000))
+s.connect((sys.argv[1], 7))
+try: s.send(b'?'); s.recv(1)
+except OSError as e: print(type(e).__name__)";
+
+/// One host with the service `web` and the container `client`, whose packets to the service are routed.
+struct RoutedClient {
+    lab: TestLab,
+    /// The service's IPv4 and IPv6 address.
+    addresses: Vec<String>,
+    /// Runs a command in the network's namespace.
+    router: String,
+}
+
+impl RoutedClient {
+    fn new() -> Self {
+        let lab = TestLab::swarm(&[1]);
+        let [h1] = lab.hosts();
+        h1.ok("docker network create -d overlay --attachable --ipv6 --subnet 10.8.0.0/24 --subnet fd08::/64 app");
+        h1.ok(&format!(
+            "{CREATE_SERVICE} --name web --network app {HOSTNAME_SERVER}"
+        ));
+        wait_for_replicas(20, &h1, "web", "1/1");
+        let network = "--network name=app,ip=10.8.0.99,ip6=fd08::99";
+        run(&h1, "client", &format!("{network} --cap-add NET_ADMIN"));
+        let id = h1.ok("docker network inspect -f '{{.Id}}' app");
+        let namespace = h1.dir().join(format!("exec/netns/ov-{}", &id[..10]));
+        let router = format!("nsenter --net={}", namespace.display());
+        let mut addresses = virtual_ips(&h1, "web");
+        for address in &mut addresses {
+            address.truncate(address.find('/').unwrap());
+        }
+        addresses.sort();
+        Self {
+            lab,
+            addresses,
+            router,
+        }
+    }
+
+    #[track_caller]
+    fn stop_the_task(&self) {
+        let [h1] = self.lab.hosts();
+        h1.ok("docker service scale -d web=0");
+        for address in &self.addresses {
+            wait_until(40, "the bridge has the service's address", || {
+                let own = h1.ok(&format!("{} ip address", self.router));
+                own.contains(&format!(" {address}/"))
+            });
+        }
+    }
+
+    #[track_caller]
+    fn assert_no_loop(&self) {
+        let [h1] = self.lab.hosts();
+        let count = format!("{} grep lo: /proc/net/dev", self.router);
+        wait_until(10, "no packet circles", || {
+            h1.ok(&count) == h1.ok(&format!("sleep 0.3; {count}"))
+        });
+    }
+}
+
+#[lab::test(full)]
+fn no_packet_circles_after_the_last_task_has_stopped() {
+    if skip_on_docker("Docker's load balancer needs IPVS; `mixed_swarm::docker_ipvs` tests it") {
+        return;
+    }
+    let setup = RoutedClient::new();
+    let [h1] = setup.lab.hosts();
+    let sender = start_python(&h1, "client", UDP_FLOWS, &setup.addresses.join(" "));
+    setup.stop_the_task();
+    // The flows that began during the change send again.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    drop(sender);
+    setup.assert_no_loop();
+    setup.lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn no_packet_circles_if_its_flow_leads_back_to_the_router() {
+    if skip_on_docker("the table of flows is Pontoon's") {
+        return;
+    }
+    let setup = RoutedClient::new();
+    let [h1] = setup.lab.hosts();
+    setup.stop_the_task();
+    let families = [("ip", "10.8.0.99", "127.0.0.1"), ("ip6", "fd08::99", "::1")];
+    for (service, (family, client, loopback)) in setup.addresses.iter().zip(families) {
+        let lead_to = |next_hop: &str| {
+            let flow = format!("{client} . {service} . udp . 5000 . 7 : {next_hop}");
+            h1.ok(&format!(
+                "{} nft 'add element {family} pontoon-routed flows {{ {flow} }}'",
+                setup.router
+            ));
+        };
+        let send = |seconds: u32| {
+            let arguments = format!("{service} {seconds}");
+            h1.ok(&python(&h1, "client", ONE_DATAGRAM, &arguments))
+        };
+        // Such a flow is forgotten.
+        lead_to(service);
+        assert_eq!(send(10), "ConnectionRefusedError");
+        // In any other loop, the TTL runs out.
+        lead_to(loopback);
+        assert_eq!(send(1), "TimeoutError");
+        setup.assert_no_loop();
+    }
+    setup.lab.assert_clean();
+}

@@ -158,6 +158,10 @@ pub enum Field {
     /// `ip protocol` and `ip6 nexthdr`, for keys of interval sets: `nft` cannot load `meta l4proto` there.
     IpProtocol,
     Ip6NextHeader,
+    /// The TTL or hop limit, as a [`Value::Protocol`].
+    Ttl {
+        v6: bool,
+    },
     ThSport,
     ThDport,
     IifName,

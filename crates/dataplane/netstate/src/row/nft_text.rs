@@ -219,6 +219,8 @@ impl Display for Field {
             Field::L4Proto => "meta l4proto",
             Field::IpProtocol => "ip protocol",
             Field::Ip6NextHeader => "ip6 nexthdr",
+            Field::Ttl { v6: false } => "ip ttl",
+            Field::Ttl { v6: true } => "ip6 hoplimit",
             Field::ThSport => "th sport",
             Field::ThDport => "th dport",
             Field::IifName => "iifname",

@@ -123,6 +123,12 @@ fn table_rows(table: &IpTable, flows: Set) -> Vec<Row> {
         map: map(),
         seconds,
     };
+    let forget = || Statement::ForgetEntry {
+        key: key(),
+        data: table.daddr,
+        map: map(),
+    };
+    let next_hop = Field::Nexthop { v6: table.v6 };
     let send = |key| Statement::DupMap { key, map: map() };
     let client_slot = Field::ClientSlot {
         v6: table.v6,
@@ -138,15 +144,16 @@ fn table_rows(table: &IpTable, flows: Set) -> Vec<Row> {
             Statement::CtEstablishedRelated,
         ],
         skip_others(),
+        // `dup` lowers the TTL without looking at it, so a packet could circle for ever.
+        vec![
+            equals(Field::Ttl { v6: table.v6 }, Value::Protocol(0)),
+            DROP,
+        ],
         vec![is_icmp(), send(quoted_key(table.v6)), DROP],
         // A new connection may have the ports of an old one.
         vec![
             Statement::AnyTcpFlag(SYN),
-            Statement::ForgetEntry {
-                key: key(),
-                data: table.daddr,
-                map: map(),
-            },
+            forget(),
             Statement::Forget {
                 key: key(),
                 set: CLOSING.into(),
@@ -164,7 +171,7 @@ fn table_rows(table: &IpTable, flows: Set) -> Vec<Row> {
             DROP,
         ],
     ];
-    // The entry exists and keeps its task, so any address will do as data.
+    // An entry keeps its task. Only one that has just been deleted gets the service's address instead, which `note` takes care of.
     let pass = |seconds| vec![keep(table.daddr, seconds), send(key()), DROP];
     let known = vec![
         vec![
@@ -178,17 +185,18 @@ fn table_rows(table: &IpTable, flows: Set) -> Vec<Row> {
         [vec![in_set(&key(), CLOSING)], pass(OPENING_OR_CLOSING)].concat(),
         pass(OPEN),
     ];
-    let mut note = vec![skip_others(), vec![in_set(&key(), &flows.name), ACCEPT]];
+    let mut note = vec![
+        skip_others(),
+        // While a service has no route to a task, the next hop is its own address. That leads back to `steer`.
+        vec![in_set(&[next_hop], SERVICES), forget(), ACCEPT],
+        vec![in_set(&key(), &flows.name), ACCEPT],
+    ];
     for (protocol, seconds) in [
         ("tcp", OPENING_OR_CLOSING),
         ("udp", UDP),
         ("sctp", OPENING_OR_CLOSING),
     ] {
-        note.push(vec![
-            is(protocol),
-            keep(Field::Nexthop { v6: table.v6 }, seconds),
-            ACCEPT,
-        ]);
+        note.push(vec![is(protocol), keep(next_hop, seconds), ACCEPT]);
         note.push(vec![is(protocol), Statement::Counter]);
     }
     // The bridge has the addresses of services without tasks, which must not look alive.
