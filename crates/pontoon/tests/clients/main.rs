@@ -93,7 +93,7 @@ fn compose() {
     compose("down --volumes --rmi local --timeout 1");
     assert_eq!(host.ok("docker ps -aq; docker volume ls -q"), "");
     // A swarm has networks of its own.
-    let networks = host.ok("docker network ls");
+    let networks = host.ok("docker network ls --format '{{.Name}}'");
     assert!(!networks.contains("shop"), "{networks}");
     lab.assert_clean();
 }

@@ -337,7 +337,7 @@ impl TaskController for FakeContainer {
             .lock()
             .unwrap()
             .insert(self.task.id.clone(), secret.map(|spec| spec.data));
-        if self.task.id.contains("bad") {
+        if self.task.id == "bad1" {
             return Err(TaskError::Fatal("No such image: bad".into()));
         }
         Ok(())
