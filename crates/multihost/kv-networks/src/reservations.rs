@@ -41,7 +41,14 @@ pub struct Reservations {
     host: String,
     /// Addresses and the containers that they are reserved for, until those have an endpoint. Several containers may
     /// compete for one address.
-    joining: Mutex<BTreeSet<(Place, String)>>,
+    joining: Mutex<BTreeMap<(Place, String), Claim>>,
+}
+
+#[derive(PartialEq)]
+enum Claim {
+    /// The store has not answered yet.
+    Asked,
+    Granted,
 }
 
 impl Reservations {
@@ -53,7 +60,7 @@ impl Reservations {
         }
     }
 
-    fn joining(&self) -> MutexGuard<'_, BTreeSet<(Place, String)>> {
+    fn joining(&self) -> MutexGuard<'_, BTreeMap<(Place, String), Claim>> {
         self.joining.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -67,7 +74,7 @@ impl Reservations {
     ) -> Result<bool> {
         let claim = ((network.to_owned(), address), container.to_owned());
         // Before the key exists, so that `release_unused` never takes it for a forgotten one.
-        let is_new = self.joining().insert(claim.clone());
+        self.joining().entry(claim.clone()).or_insert(Claim::Asked);
         let value = Reservation {
             host: self.host.clone(),
             container: container.to_owned(),
@@ -79,11 +86,13 @@ impl Reservations {
             .put(&key(network, address), &value, expected, None)
             .await
         {
-            Ok(_) => Ok(true),
+            Ok(_) => {
+                self.joining().insert(claim, Claim::Granted);
+                Ok(true)
+            }
             Err(error) => {
-                if is_new {
-                    self.joining().remove(&claim);
-                }
+                self.joining()
+                    .retain(|other, state| *other != claim || *state == Claim::Granted);
                 match error {
                     kv::Error::Conflict => Ok(false),
                     error => Err(errors::from_store(error)),
@@ -107,7 +116,7 @@ impl Reservations {
     /// Forgets addresses that were reserved for a container which did not join or has left.
     pub fn forget(&self, network: &str, container: &str) {
         self.joining()
-            .retain(|((of, _), holder)| of != network || holder != container);
+            .retain(|((of, _), holder), _| of != network || holder != container);
     }
 
     /// Deletes this host's reservations that no endpoint needs; with `""`, in all networks.
@@ -125,13 +134,14 @@ impl Reservations {
         // A container that joins is first among `joining`, then among the endpoints, and for a moment among both.
         let joining: BTreeSet<_> = self
             .joining()
-            .iter()
+            .keys()
             .map(|(place, _)| place.clone())
             .collect();
         let used = used_places(&local()).into_iter().map(|(_, place)| place);
         let used: BTreeSet<_> = used.collect();
         // Before any wait, after which such an address may be another container's.
-        self.joining().retain(|(place, _)| !used.contains(place));
+        self.joining()
+            .retain(|(place, _), claim| *claim == Claim::Asked || !used.contains(place));
         for entry in entries {
             let is_own = read(&entry).is_some_and(|reservation| reservation.host == self.host);
             let place = place(&entry.key).filter(|_| is_own);

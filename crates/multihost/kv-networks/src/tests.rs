@@ -272,6 +272,31 @@ async fn slow_release_spares_the_next_holder_of_an_address() {
     assert_eq!(store.list("addresses").await.unwrap().len(), 1);
 }
 
+#[tokio::test(start_paused = true)]
+async fn slow_request_gets_no_address_without_keeping_it_reserved() {
+    let store = Memory::default();
+    let mut host = TestHost::new(&store, "a");
+    host.come().await;
+    host.start("first", &network("10.0.0.0/24")).await;
+    let address = host.containers["first"].addr();
+    let (reservations, local) = (&host.reservations, host.local());
+    host.store.set_delay(SECOND);
+    let slow = reservations.put("net", address, "second", Expected::Absent);
+    let first_leaves = async {
+        sleep(SECOND / 2).await;
+        host.store.set_delay(Duration::ZERO);
+        for local in [Arc::new(local), Arc::default()] {
+            let released = reservations.release_unused("", || local.clone());
+            released.await.unwrap();
+        }
+    };
+    let has_address = tokio::join!(slow, first_leaves).0.unwrap();
+    host.containers.clear();
+    host.release().await;
+    let reserved = store.list("addresses").await.unwrap();
+    assert_eq!(reserved.len(), usize::from(has_address));
+}
+
 /// Host `a` starts a container. After `requests` of its requests, host `b` stops the first of its `used`
 /// containers, and a new host asks for the address that ends in `wanted`. Returns the addresses of both new containers.
 async fn start_beside_a_new_host(
