@@ -127,6 +127,7 @@ impl Leave {
             let mut copies: Vec<VolumeCopy> = manager.get("/pontoon/volumes").await?;
             copies.retain(|copy| copy.node_id == node.id);
             drop_mounts_without_data(&mut remote, &mut running, &tasks).await?;
+            found.extend(last_replicas(&node.id, &services, &tasks));
             found.extend(obstacles(&running, &tasks, &copies));
             ensure!(
                 found.is_empty(),
@@ -146,12 +147,6 @@ impl Leave {
         // A negative limit keeps all tasks.
         let limit = limit.and_then(|limit| usize::try_from(limit).ok());
         let slots = moving_slots(hosts, &services, &before, limit);
-        let name_of = |id: &str| {
-            let service = services.iter().find(|service| service.id == id);
-            service
-                .map_or(id, |service| &service.spec.annotations.name)
-                .to_owned()
-        };
         // Otherwise, the first one's tasks could move to the next one.
         for (_, node) in hosts.iter().skip(1) {
             if node.spec.availability == "active" {
@@ -171,7 +166,7 @@ impl Leave {
                 ensure!(
                     !is_on(hosts, task) || task.service_id.is_empty(),
                     "a task of service {} has not stopped",
-                    name_of(&task.service_id)
+                    service_name(&services, &task.service_id)
                 );
                 let since = first_seen
                     .entry(task.id.clone())
@@ -186,7 +181,7 @@ impl Leave {
                 }
             }
             if let Some((id, _)) = missing.first() {
-                let service = name_of(id);
+                let service = service_name(&services, id);
                 bail!(
                     "a task of service {service} runs on no other node, or fails there: see docker service ps {service}"
                 );
@@ -215,6 +210,11 @@ impl Leave {
         manager.forget(id).await?;
         uninstall(remote).await
     }
+}
+
+fn service_name<'a>(services: &'a [Service], id: &'a str) -> &'a str {
+    let service = services.iter().find(|service| service.id == id);
+    service.map_or(id, |service| &service.spec.annotations.name)
 }
 
 fn slot(task: &Task) -> (String, i64) {
@@ -413,6 +413,32 @@ fn has_used_its_attempts(task: &Task, tasks: &[Task]) -> bool {
     attempts.count() as u64 >= maximum
 }
 
+/// Says which replicas on the node would get no replacement, whether they run or still wait for their start.
+fn last_replicas(node_id: &str, services: &[Service], tasks: &[Task]) -> Vec<String> {
+    let mut found = Vec::new();
+    let is_replica_here = |task: &&Task| task.node_id == node_id && task.slot > 0;
+    for task in tasks
+        .iter()
+        .filter(is_replica_here)
+        .filter(|task| is_wanted(task))
+    {
+        let policy = task.spec.restart_policy.as_ref();
+        let reason = if policy.is_some_and(|policy| policy.condition == "none") {
+            "has the restart condition none"
+        } else if has_used_its_attempts(task, tasks) {
+            "has used its restart attempts"
+        } else {
+            continue;
+        };
+        let service = service_name(services, &task.service_id);
+        found.push(format!(
+            "{service}.{} {reason}, and would not be replaced",
+            task.slot
+        ));
+    }
+    found
+}
+
 /// Says what would end for good, or lose its data. The containers and the copies are those of one node.
 fn obstacles(running: &[Summary], tasks: &[Task], copies: &[VolumeCopy]) -> Vec<String> {
     let mut found = Vec::new();
@@ -438,17 +464,6 @@ fn obstacles(running: &[Summary], tasks: &[Task], copies: &[VolumeCopy]) -> Vec<
         }
         // A global service loses no replica, and the folders that it mounts are about this host.
         let is_replica = task.slot > 0;
-        let policy = task.spec.restart_policy.as_ref();
-        if is_replica && policy.is_some_and(|policy| policy.condition == "none") {
-            found.push(format!(
-                "{name} has the restart condition none, and would not be replaced"
-            ));
-        }
-        if is_replica && has_used_its_attempts(task, tasks) {
-            found.push(format!(
-                "{name} has used its restart attempts, and would not be replaced"
-            ));
-        }
         for mount in container.mounts.iter().flatten().filter(|mount| mount.rw) {
             let place = match mount.r#type.as_str() {
                 "volume" if mount.driver == "local" => &mount.name,
@@ -553,7 +568,6 @@ fn whatever_would_end_or_lose_data_is_an_obstacle() {
     let bind = |source: &str, rw: bool| json!({"Type": "bind", "Source": source, "RW": rw});
     let volume = || json!({"Type": "volume", "Name": "data", "Driver": "local", "RW": true});
     let copy = |users: &[&str]| json!([{"Name": "data", "Users": users}]);
-    let once = json!({"ID": "t", "Slot": 1, "Spec": {"RestartPolicy": {"Condition": "none"}}});
     let job = json!({"ID": "t", "DesiredState": "complete"});
     for (task, mount, copies, expected) in [
         (
@@ -594,12 +608,6 @@ fn whatever_would_end_or_lose_data_is_an_obstacle() {
             copy(&["idle.1"]),
             "the data of idle.1 in data would stay behind",
         ),
-        (
-            once,
-            json!({}),
-            json!([]),
-            "db has the restart condition none, and would not be replaced",
-        ),
         (job, json!({}), json!([]), "the job db has not finished"),
         (
             json!({}),
@@ -610,6 +618,27 @@ fn whatever_would_end_or_lose_data_is_an_obstacle() {
     ] {
         assert_eq!(found(task, mount, copies), expected);
     }
+}
+
+#[test]
+fn a_replica_without_restarts_is_found_before_it_runs() {
+    use serde_json::{from_value, json};
+
+    let task = |node: &str, slot: u8, desired: &str| {
+        let spec = json!({"RestartPolicy": {"Condition": "none"}});
+        let task = json!({"ServiceID": "db", "NodeID": node, "Slot": slot, "DesiredState": desired, "Spec": spec});
+        from_value(task).unwrap()
+    };
+    let tasks = [
+        task("here", 0, "running"),
+        task("here", 1, "ready"),
+        task("here", 2, "shutdown"),
+        task("there", 3, "running"),
+    ];
+    assert_eq!(
+        last_replicas("here", &[], &tasks),
+        ["db.1 has the restart condition none, and would not be replaced"]
+    );
 }
 
 #[test]

@@ -359,6 +359,17 @@ fn a_node_stays_while_a_service_needs_it() {
     eventually_eq(60, String::new(), || h2.ok("docker ps -q"));
     assert!(node(&leave, 1).contains("service once runs on no other node"));
     h1.ok("docker service rm once");
+    // That holds as well while the last attempt waits for its start.
+    h1.ok("docker node update --availability active h2");
+    h1.ok(&format!(
+        "{create} -d --name late --restart-max-attempts 1 --restart-delay 1h busybox false"
+    ));
+    wait_until(60, "the last attempt waits", || {
+        let tasks = h1.ok("docker service ps --format '{{.Node}} {{.DesiredState}}' late");
+        tasks.contains("h2 Ready")
+    });
+    assert!(node(&leave, 1).contains("has used its restart attempts"));
+    h1.ok("docker service rm late");
 
     // Periodic services are not in the way, although none of their tasks runs.
     h1.ok("docker node update --availability active h2");
