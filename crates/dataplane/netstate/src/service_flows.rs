@@ -154,7 +154,13 @@ impl Kernel {
 }
 
 fn reset_routed(router: &mut Namespace, map: &Set, gone: &BTreeSet<IpAddr>) -> io::Result<()> {
-    let is_lost = |flow: &&Element| matches!(flow.data.as_deref(), Some([Value::Ip(task)]) if gone.contains(task));
+    let is_lost = |flow: &&Element| match (flow.data.as_deref(), &flow.key[..]) {
+        // A packet that passes while its flow is deleted brings the entry back, with the service's address as its task.
+        (Some([Value::Ip(task)]), [_, Value::Ip(service), ..]) => {
+            gone.contains(task) || task == service
+        }
+        _ => false,
+    };
     for attempt in 0..ATTEMPTS {
         let flows = read::dynamic_elements(router.netfilter()?, map).map_err(|nack| nack.errno)?;
         let lost = Vec::from_iter(flows.iter().filter(is_lost));

@@ -428,17 +428,19 @@ impl RoutedClient {
     }
 }
 
-#[lab::test(full)]
+/// Before Linux 6.12, its datagrams use up the ICMP errors of all namespaces.
+#[lab::test(full, alone)]
 fn no_packet_circles_after_the_last_task_has_stopped() {
     if skip_on_docker("Docker's load balancer needs IPVS; `mixed_swarm::docker_ipvs` tests it") {
         return;
     }
     let setup = RoutedClient::new();
     let [h1] = setup.lab.hosts();
-    let sender = start_python(&h1, "client", UDP_FLOWS, &setup.addresses.join(" "));
+    let mut sender = start_python(&h1, "client", UDP_FLOWS, &setup.addresses.join(" "));
     setup.stop_the_task();
     // The flows that began during the change send again.
     std::thread::sleep(std::time::Duration::from_secs(1));
+    assert_eq!(sender.status(), None, "{}", sender.output());
     drop(sender);
     setup.assert_no_loop();
     setup.lab.assert_clean();
@@ -451,14 +453,23 @@ fn no_packet_circles_if_its_flow_leads_back_to_the_router() {
     }
     let setup = RoutedClient::new();
     let [h1] = setup.lab.hosts();
+    // A packet can leave such an entry behind while the flows of its task are reset.
+    let flow = format!("10.8.0.99 . {0} . udp . 5001 . 7 : {0}", setup.addresses[0]);
+    let nft = format!("{} nft", setup.router);
+    h1.ok(&format!(
+        "{nft} 'add element ip pontoon-routed flows {{ {flow} }}'"
+    ));
     setup.stop_the_task();
+    wait_until(20, "the flow is forgotten", || {
+        !h1.ok(&format!("{nft} list map ip pontoon-routed flows"))
+            .contains(" 5001 ")
+    });
     let families = [("ip", "10.8.0.99", "127.0.0.1"), ("ip6", "fd08::99", "::1")];
     for (service, (family, client, loopback)) in setup.addresses.iter().zip(families) {
         let lead_to = |next_hop: &str| {
             let flow = format!("{client} . {service} . udp . 5000 . 7 : {next_hop}");
             h1.ok(&format!(
-                "{} nft 'add element {family} pontoon-routed flows {{ {flow} }}'",
-                setup.router
+                "{nft} 'add element {family} pontoon-routed flows {{ {flow} }}'"
             ));
         };
         let send = |seconds: u32| {

@@ -171,7 +171,7 @@ fn table_rows(table: &IpTable, flows: Set) -> Vec<Row> {
             DROP,
         ],
     ];
-    // An entry keeps its task. Only one that has just been deleted gets the service's address instead, which `note` takes care of.
+    // An entry keeps its task. Only one that has just been deleted gets the service's address instead, and the reset deletes it again.
     let pass = |seconds| vec![keep(table.daddr, seconds), send(key()), DROP];
     let known = vec![
         vec![
