@@ -12,7 +12,7 @@ pub const OPTIONS: &[[&str; 4]] = &[
     ["pontoon.ip6", "`driver-opt` of a service's network", "as for `pontoon.ip`",
      "Fixed IPv6 addresses."],
     ["pontoon.balance.sticky", "label of a service", "`false`, `true`",
-     "Session affinity: all connections of a client go to the same task. Inside a network the client is a container; \
+     "Session affinity: a client's new connections go to the same task until tasks come or go. Inside a network the client is a container; \
       at a published port it is an address, whichever node it asks."],
     ["pontoon.balance.leastconn", "label of a service", "`false`, `true`",
      "Least-connections load balancing: a new connection goes to the task that the client's node has the fewest open \
