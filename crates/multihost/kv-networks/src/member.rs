@@ -19,7 +19,7 @@ use crate::control_plane::StoreControlPlane;
 use crate::errors;
 use crate::exchange::Exchange;
 use crate::hosts::Hosts;
-use crate::reservations::Reservations;
+use crate::reservations::{EndpointId, Reservations};
 use crate::shared::{Config, Shared, Status};
 
 const FLAG: &str = "--cluster-store";
@@ -198,14 +198,42 @@ impl Shared {
         let released = self.reservations.release_unused("", || self.local()).await;
         released.map_err(errors::from_store)?;
         if self.status.send_replace(Status::Registered) != Status::Registered {
-            self.networks.set_waiting(FLAG, None);
             info!(name, "sharing networks with other hosts");
         }
+        let update_warning = async {
+            while self.warn_of(&lost) {
+                sleep(RETRY_AFTER).await;
+            }
+            std::future::pending().await
+        };
         tokio::select! {
             () = exchange.publisher.publish(lease, &lost) => {}
             () = self.release_later() => {}
+            () = update_warning => {}
         }
         Ok(())
+    }
+
+    /// Lets `docker info` name the containers that still have one of the `lost` endpoints. Returns whether there are any.
+    fn warn_of(&self, lost: &BTreeSet<EndpointId>) -> bool {
+        let local = self.local();
+        let name_of = |(network, id): &EndpointId| {
+            let endpoint = local.networks.get(network)?.get(id)?;
+            Some(
+                endpoint
+                    .record
+                    .as_ref()
+                    .map_or(id, |record| &record.name)
+                    .clone(),
+            )
+        };
+        let names = Vec::from_iter(lost.iter().filter_map(name_of)).join(", ");
+        let reason = format!(
+            "another host has taken the address of {names} while this host was gone: restart each such container"
+        );
+        let has_any = !names.is_empty();
+        self.networks.set_waiting(FLAG, has_any.then_some(reason));
+        has_any
     }
 
     /// Writes the known networks back if the store's list is older than they are: it was wiped, or restored from a backup.

@@ -5,7 +5,9 @@ use lab::{Host, StoreServer};
 use crate::common::background::{Background, PingMonitor};
 use crate::common::container::{address, can_ping, pid, resolve, run};
 use crate::common::many_containers::start_and_remove_many;
-use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, start_daemon, wait_until};
+use crate::common::{
+    Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_daemon, wait_until,
+};
 
 /// The store's server and the flags with which daemons use it.
 pub struct Store {
@@ -266,6 +268,41 @@ fn containers_keep_names_and_addresses_while_their_daemon_is_away() {
     names_gone(&h1, "client", "exits");
     hand_over(&|| h2.start_daemon().unwrap());
     assert_eq!(pings.lost(), [""; 0]);
+    drop(store);
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn doctor_names_a_container_whose_address_another_host_has_taken() {
+    if skip_on_docker("Docker never takes an address from a host that is gone") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[2]);
+    let [h1, h2] = lab.hosts();
+    let store = Store::new(StoreServer::Etcd, &lab.outside());
+    store.start_daemon(&h1);
+    store.start_daemon(&h2);
+    h1.ok("docker network create -d overlay --subnet 10.99.7.0/30 app");
+    run(&h2, "former", "--network app");
+    let route = format!("blackhole {}", store.host.addr);
+    h2.ok(&format!("ip route add {route}"));
+    wait_until(40, "h1 takes the only address", || {
+        h1.sh("docker run -d --name new --stop-timeout 0 --network app busybox sleep 1d || docker rm new");
+        !h1.ok("docker ps -q").is_empty()
+    });
+    h2.ok(&format!("ip route del {route}"));
+    let findings = || h2.sh(&format!("{} doctor", binary().display())).stdout;
+    wait_until(60, "doctor names the container", || {
+        findings().contains("another host has taken the address of former")
+    });
+    h1.ok("docker rm -f new");
+    h2.ok("docker stop former");
+    wait_until(20, "the container starts again", || {
+        h2.sh("docker start former").status == 0
+    });
+    wait_until(20, "the warning ends", || {
+        !findings().contains("is waiting")
+    });
     drop(store);
     lab.assert_clean();
 }
