@@ -227,9 +227,10 @@ impl Shared {
                     .clone(),
             )
         };
-        let names = Vec::from_iter(lost.iter().filter_map(name_of)).join(", ");
+        let names = BTreeSet::from_iter(lost.iter().filter_map(name_of));
+        let names = Vec::from_iter(names).join(", ");
         let reason = format!(
-            "another host has taken the address of {names} while this host was gone: restart each such container"
+            "another host has taken the address of {names} while this host was gone: free an address if the network is full, then restart each such container"
         );
         let has_any = !names.is_empty();
         self.networks.set_waiting(FLAG, has_any.then_some(reason));

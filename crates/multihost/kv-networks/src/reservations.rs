@@ -75,29 +75,34 @@ impl Reservations {
         let claim = ((network.to_owned(), address), container.to_owned());
         // Before the key exists, so that `release_unused` never takes it for a forgotten one.
         self.joining().entry(claim.clone()).or_insert(Claim::Asked);
+        let written = self.write(network, address, container, expected).await;
+        let mut joining = self.joining();
+        if matches!(written, Ok(true)) {
+            joining.insert(claim, Claim::Granted);
+        } else if joining.get(&claim) == Some(&Claim::Asked) {
+            joining.remove(&claim);
+        }
+        written
+    }
+
+    /// Like [`Self::put`], but without a claim: enough for an address that an endpoint has already.
+    async fn write(
+        &self,
+        network: &str,
+        address: IpAddr,
+        container: &str,
+        expected: Expected,
+    ) -> Result<bool> {
         let value = Reservation {
             host: self.host.clone(),
             container: container.to_owned(),
         };
         let value = disk::json::encode(&value, None).map_err(Error::system)?;
-        match self
-            .hosts
-            .store
-            .put(&key(network, address), &value, expected, None)
-            .await
-        {
-            Ok(_) => {
-                self.joining().insert(claim, Claim::Granted);
-                Ok(true)
-            }
-            Err(error) => {
-                self.joining()
-                    .retain(|other, state| *other != claim || *state == Claim::Granted);
-                match error {
-                    kv::Error::Conflict => Ok(false),
-                    error => Err(errors::from_store(error)),
-                }
-            }
+        let key = key(network, address);
+        match self.hosts.store.put(&key, &value, expected, None).await {
+            Ok(_) => Ok(true),
+            Err(kv::Error::Conflict) => Ok(false),
+            Err(error) => Err(errors::from_store(error)),
         }
     }
 
@@ -177,7 +182,7 @@ impl Reservations {
         for (endpoint, place) in used_places(local) {
             let is_own = match holders.get(&place) {
                 Some(host) => *host == self.host,
-                None => self.put(&place.0, place.1, "", Expected::Absent).await?,
+                None => self.write(&place.0, place.1, "", Expected::Absent).await?,
             };
             if !is_own {
                 lost.insert(endpoint);

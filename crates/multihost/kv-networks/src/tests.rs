@@ -297,6 +297,25 @@ async fn slow_request_gets_no_address_without_keeping_it_reserved() {
     assert_eq!(reserved.len(), usize::from(has_address));
 }
 
+#[tokio::test(start_paused = true)]
+async fn address_is_released_although_its_confirmation_was_interrupted() {
+    let store = Memory::default();
+    let mut host = TestHost::new(&store, "a");
+    let address = "10.0.0.2/24".parse().unwrap();
+    host.containers.insert("old".into(), address);
+    host.store.set_delay(SECOND);
+    let local = host.local();
+    let confirm = host.reservations.confirm(&local);
+    assert!(tokio::time::timeout(SECOND * 3 / 2, confirm).await.is_err());
+    // The request has reached the store all the same.
+    let other = TestHost::new(&store, "a").reservations;
+    other.confirm(&local).await.unwrap();
+    host.come().await;
+    assert_eq!(store.list("addresses").await.unwrap().len(), 1);
+    host.stop().await;
+    assert_eq!(store.list("addresses").await.unwrap(), []);
+}
+
 /// Host `a` starts a container. After `requests` of its requests, host `b` stops the first of its `used`
 /// containers, and a new host asks for the address that ends in `wanted`. Returns the addresses of both new containers.
 async fn start_beside_a_new_host(
