@@ -164,7 +164,10 @@ fn reset_routed(router: &mut Namespace, map: &Set, gone: &BTreeSet<IpAddr>) -> i
     for attempt in 0..ATTEMPTS {
         let flows = read::dynamic_elements(router.netfilter()?, map).map_err(|nack| nack.errno)?;
         let lost = Vec::from_iter(flows.iter().filter(is_lost));
-        let mut is_complete = true;
+        // The kernel resumes a dump by position, so one dump can skip entries while others expire.
+        if lost.is_empty() && attempt > 0 {
+            return Ok(());
+        }
         for some in lost.chunks(DELETIONS_AT_ONCE) {
             let deletions = messages::elements(map, some, false).map_err(io::Error::other)?;
             let transaction =
@@ -174,13 +177,7 @@ fn reset_routed(router: &mut Namespace, map: &Set, gone: &BTreeSet<IpAddr>) -> i
                     router,
                     &Vec::from_iter(some.iter().filter_map(|flow| tcp_ends(flow))),
                 )?;
-            } else {
-                is_complete = false;
             }
-        }
-        // The kernel resumes a dump by position, so one dump can skip entries while others expire.
-        if is_complete && attempt > 0 {
-            return Ok(());
         }
     }
     Err(io::Error::other(format!(

@@ -428,7 +428,7 @@ impl RoutedClient {
     }
 }
 
-/// Before Linux 6.12, its datagrams use up the ICMP errors of all namespaces.
+/// Runs alone: before Linux 6.12, this test's datagrams use up the ICMP errors of all namespaces.
 #[lab::test(full, alone)]
 fn no_packet_circles_after_the_last_task_has_stopped() {
     if skip_on_docker("Docker's load balancer needs IPVS; `mixed_swarm::docker_ipvs` tests it") {
