@@ -13,8 +13,9 @@ pub struct Etcd {
 }
 
 impl Etcd {
+    /// It runs for as long as nextest lets any ordinary test run.
     pub fn start(host: &Host) -> Self {
-        Self::start_for(300, host)
+        Self::start_for(1200, host)
     }
 
     pub fn start_for(seconds: u32, host: &Host) -> Self {
