@@ -219,13 +219,8 @@ impl Shared {
         let local = self.local();
         let name_of = |(network, id): &EndpointId| {
             let endpoint = local.networks.get(network)?.get(id)?;
-            Some(
-                endpoint
-                    .record
-                    .as_ref()
-                    .map_or(id, |record| &record.name)
-                    .clone(),
-            )
+            let name = endpoint.record.as_ref().map_or(id, |record| &record.name);
+            Some(name.clone())
         };
         let names = BTreeSet::from_iter(lost.iter().filter_map(name_of));
         let names = Vec::from_iter(names).join(", ");

@@ -279,7 +279,8 @@ async fn slow_request_gets_no_address_without_keeping_it_reserved() {
     host.come().await;
     host.start("first", &network("10.0.0.0/24")).await;
     let address = host.containers["first"].addr();
-    let (reservations, local) = (&host.reservations, host.local());
+    let reservations = &host.reservations;
+    let local = host.local();
     host.store.set_delay(SECOND);
     let slow = reservations.put("net", address, "second", Expected::Absent);
     let first_leaves = async {
