@@ -27,6 +27,8 @@ fn transfer(from: &Host, to: &Host, address: IpAddr) {
     let mut client = netstate::run_in_netns(&inside(from), connect)
         .unwrap()
         .unwrap();
+    let timeout = Some(Duration::from_secs(10));
+    client.set_write_timeout(timeout).unwrap();
     let sent: Vec<u8> = (0..8_000_000u32)
         .map(|i| (i.wrapping_mul(i) >> 7) as u8)
         .collect();
@@ -37,9 +39,7 @@ fn transfer(from: &Host, to: &Host, address: IpAddr) {
             client.shutdown(std::net::Shutdown::Write).unwrap();
         });
         let (mut server, _) = listener.accept().unwrap();
-        server
-            .set_read_timeout(Some(Duration::from_secs(10)))
-            .unwrap();
+        server.set_read_timeout(timeout).unwrap();
         server.read_to_end(&mut received).unwrap();
     });
     assert!(received == sent);
@@ -289,9 +289,13 @@ fn nodes_of_a_swarm_pass_unfiltered_nats_and_keep_their_sessions_in_an_upgrade()
             .router_of(host)
             .unwrap()
             .ok("nft 'flush chain inet router input; \
-             add rule inet router forward meta length > 1280 udp length < 1500 drop'");
+             add rule inet router forward meta length > 1280 drop'");
     }
     let hosts @ [h1, h2, h3] = &lab.hosts();
+    // The routers must see single datagrams, as on a wire, and not the batches of GSO.
+    for host in hosts {
+        host.ok("ip link set eth0 gso_max_segs 1");
+    }
     let configs = [1, 2, 3].map(|number| swarm(number, hosts));
     let mut processes = Vec::new();
     for (host, number) in hosts.iter().zip(1..) {
@@ -340,6 +344,8 @@ fn nodes_of_a_swarm_pass_unfiltered_nats_and_keep_their_sessions_in_an_upgrade()
         processes[at] = next;
         host.ok(&ping);
     }
+    // The tunnel cuts this packet into a long and a short datagram, which it sends as one batch.
+    h2.ok(&format!("ping -c 1 -w 20 -s 1216 {}", virtual_address(3)));
     transfer(h2, h3, virtual_address(3).into());
     drop(processes);
     lab.assert_clean();
