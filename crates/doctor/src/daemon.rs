@@ -23,7 +23,7 @@ pub fn check_running(report: &mut Report, installation: &Installation) {
     }
 }
 
-/// Reports the warnings of `docker info` about the data root, the nodes' own networks, and what the daemon waits for.
+/// Reports the warnings of `docker info` about the data root, the networks, and what the daemon waits for.
 pub fn check_warnings(report: &mut Report, info: &system::Info) {
     let of_swarm = info.swarm.warnings.as_ref();
     for warning in info.warnings.iter().flatten() {
@@ -35,6 +35,8 @@ pub fn check_warnings(report: &mut Report, info: &system::Info) {
             report.warning("firewall", cause, advice);
         } else if cause.starts_with("the data root") {
             report.problem("disk", cause, advice);
+        } else if cause.starts_with("another host has taken ") {
+            report.problem("networks", cause, advice);
         } else if cause.contains(" is waiting: ") {
             report.problem("daemon", text, "see the daemon's log");
         } else if of_swarm.is_some_and(|all| all.contains(warning)) {

@@ -19,7 +19,7 @@ use crate::control_plane::StoreControlPlane;
 use crate::errors;
 use crate::exchange::Exchange;
 use crate::hosts::Hosts;
-use crate::reservations::{EndpointId, Reservations};
+use crate::reservations::Reservations;
 use crate::shared::{Config, Shared, Status};
 
 const FLAG: &str = "--cluster-store";
@@ -194,42 +194,19 @@ impl Shared {
                 "another host has taken the address of a container while this host was gone: restart the container"
             );
         }
+        self.networks.set_lost_endpoints(lost.clone());
         // Containers that start now may want an address that they had before.
         let released = self.reservations.release_unused("", || self.local()).await;
         released.map_err(errors::from_store)?;
+        self.networks.set_waiting(FLAG, None);
         if self.status.send_replace(Status::Registered) != Status::Registered {
             info!(name, "sharing networks with other hosts");
         }
-        let update_warning = async {
-            while self.warn_of(&lost) {
-                sleep(RETRY_AFTER).await;
-            }
-            std::future::pending().await
-        };
         tokio::select! {
             () = exchange.publisher.publish(lease, &lost) => {}
             () = self.release_later() => {}
-            () = update_warning => {}
         }
         Ok(())
-    }
-
-    /// Lets `docker info` name the containers that still have one of the `lost` endpoints. Returns whether there are any.
-    fn warn_of(&self, lost: &BTreeSet<EndpointId>) -> bool {
-        let local = self.local();
-        let name_of = |(network, id): &EndpointId| {
-            let endpoint = local.networks.get(network)?.get(id)?;
-            let name = endpoint.record.as_ref().map_or(id, |record| &record.name);
-            Some(name.clone())
-        };
-        let names = BTreeSet::from_iter(lost.iter().filter_map(name_of));
-        let names = Vec::from_iter(names).join(", ");
-        let reason = format!(
-            "another host has taken the address of {names} while this host was gone: free an address if the network is full, then restart each such container"
-        );
-        let has_any = !names.is_empty();
-        self.networks.set_waiting(FLAG, has_any.then_some(reason));
-        has_any
     }
 
     /// Writes the known networks back if the store's list is older than they are: it was wiped, or restored from a backup.

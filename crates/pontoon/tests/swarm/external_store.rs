@@ -295,14 +295,15 @@ fn doctor_names_a_container_whose_address_another_host_has_taken() {
     wait_until(60, "doctor names the container", || {
         findings().contains("another host has taken the address of former")
     });
+    wait_until(20, "the host waits for nothing", || {
+        !findings().contains("is waiting")
+    });
     h1.ok("docker rm -f new");
     h2.ok("docker stop former");
     wait_until(20, "the container starts again", || {
         h2.sh("docker start former").status == 0
     });
-    wait_until(20, "the warning ends", || {
-        !findings().contains("is waiting")
-    });
+    assert!(!findings().contains("another host has taken"));
     drop(store);
     lab.assert_clean();
 }

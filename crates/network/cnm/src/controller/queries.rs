@@ -102,6 +102,30 @@ impl Controller {
         lock(&self.0.waiting).iter().map(warning).collect()
     }
 
+    /// Notes the endpoints, by network and id, whose address another host has taken.
+    pub fn set_lost_endpoints(&self, lost: BTreeSet<(String, String)>) {
+        *lock(&self.0.lost_endpoints) = lost;
+    }
+
+    /// The warning of `docker info` about the containers that still have such an endpoint.
+    pub fn lost_address_warning(&self) -> Option<String> {
+        let local = self.local_endpoints().borrow().clone();
+        let name_of = |(network, id): &(String, String)| {
+            let endpoint = local.networks.get(network)?.get(id)?;
+            let name = endpoint.record.as_ref().map_or(id, |record| &record.name);
+            Some(name.clone())
+        };
+        let names = BTreeSet::from_iter(lock(&self.0.lost_endpoints).iter().filter_map(name_of));
+        if names.is_empty() {
+            return None;
+        }
+        let names = Vec::from_iter(names).join(", ");
+        Some(format!(
+            "WARNING: another host has taken the address of {names} while this host was gone. \
+             Free an address if the network is full, then restart each such container."
+        ))
+    }
+
     /// Says where IPv6 clients may get past the host's firewall.
     pub fn firewall_warnings(&self) -> Vec<String> {
         lock(&self.0.relay_filter).warnings.clone()
