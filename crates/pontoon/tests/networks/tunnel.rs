@@ -289,7 +289,7 @@ fn nodes_of_a_swarm_pass_unfiltered_nats_and_keep_their_sessions_in_an_upgrade()
             .router_of(host)
             .unwrap()
             .ok("nft 'flush chain inet router input; \
-             add rule inet router forward meta length > 1280 drop'");
+             add rule inet router forward meta l4proto udp meta length > 1280 drop'");
     }
     let hosts @ [h1, h2, h3] = &lab.hosts();
     // The routers must see single datagrams, as on a wire, and not the batches of GSO.
