@@ -114,7 +114,7 @@ async fn info(State(api): State<Api>, Extension(version): Extension<ApiVersion>)
     let mut warnings = BTreeSet::from_iter(backend.networks.overlap_warnings());
     warnings.extend(plugin_warnings);
     warnings.extend(backend.networks.waiting());
-    warnings.extend(backend.networks.lost_address_warning());
+    warnings.extend(backend.networks.lost_address_warnings());
     warnings.extend(backend.networks.firewall_warnings());
     warnings.extend(
         backend

@@ -19,7 +19,7 @@ use crate::control_plane::StoreControlPlane;
 use crate::errors;
 use crate::exchange::Exchange;
 use crate::hosts::Hosts;
-use crate::reservations::Reservations;
+use crate::reservations::{self, EndpointId, Reservations};
 use crate::shared::{Config, Shared, Status};
 
 const FLAG: &str = "--cluster-store";
@@ -64,7 +64,7 @@ impl Member {
             status: watch::Sender::new(Status::Connecting),
             catalog: watch::Sender::default(),
             release_failed: Notify::new(),
-            reconnected: Notify::new(),
+            outdated: Notify::new(),
             networks: networks.clone(),
         });
         if !address.is_unspecified() {
@@ -169,7 +169,7 @@ impl Shared {
                     Err(error) => return Err(error),
                 },
                 // A store that was restored from a backup has the lease, but not what was written since.
-                () = self.reconnected.notified() => {}
+                () = self.outdated.notified() => {}
             }
         };
         match stopped {
@@ -194,7 +194,8 @@ impl Shared {
                 "another host has taken the address of a container while this host was gone: restart the container"
             );
         }
-        self.networks.set_lost_endpoints(lost.clone());
+        let ids = lost.iter().map(|(_, id)| id.clone());
+        self.networks.set_lost_endpoints(ids.collect());
         // Containers that start now may want an address that they had before.
         let released = self.reservations.release_unused("", || self.local()).await;
         released.map_err(errors::from_store)?;
@@ -205,6 +206,7 @@ impl Shared {
         tokio::select! {
             () = exchange.publisher.publish(lease, &lost) => {}
             () = self.release_later() => {}
+            () = self.reclaim_later(&lost) => {}
         }
         Ok(())
     }
@@ -244,6 +246,25 @@ impl Shared {
         }
     }
 
+    /// Asks for another comparison once the address of a `lost` endpoint is free. Its holder may have stopped, or may
+    /// only have had it in the backup from which the store was restored.
+    async fn reclaim_later(&self, lost: &BTreeSet<EndpointId>) {
+        loop {
+            let mut places = reservations::used_places(&self.local());
+            places.retain(|(endpoint, _)| lost.contains(endpoint));
+            if places.is_empty() {
+                return std::future::pending().await;
+            }
+            sleep(retry::jittered(RETRY_AFTER)).await;
+            for (_, (network, address)) in places {
+                let key = reservations::key(&network, address);
+                if let Ok(None) = self.store.get(&key).await {
+                    self.outdated.notify_one();
+                }
+            }
+        }
+    }
+
     async fn follow_catalog(&self) {
         let mut watch = self.store.watch(catalog::DIRECTORY);
         loop {
@@ -262,7 +283,7 @@ impl Shared {
                             Err(_) => sleep(retry::jittered(RETRY_AFTER)).await,
                         }
                     };
-                    self.reconnected.notify_one();
+                    self.outdated.notify_one();
                     (current, true)
                 }
                 Event::Complete(mut entries) => (entries.pop(), true),

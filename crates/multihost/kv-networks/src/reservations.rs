@@ -182,13 +182,25 @@ impl Reservations {
         for (endpoint, place) in used_places(local) {
             let is_own = match holders.get(&place) {
                 Some(host) => *host == self.host,
-                None => self.write(&place.0, place.1, "", Expected::Absent).await?,
+                None => self.restore(&place).await?,
             };
             if !is_own {
                 lost.insert(endpoint);
             }
         }
         Ok(lost)
+    }
+
+    /// Writes a missing reservation back. Returns whether the address is this host's.
+    async fn restore(&self, (network, address): &Place) -> Result<bool> {
+        if self.write(network, *address, "", Expected::Absent).await? {
+            return Ok(true);
+        }
+        // The write of a confirmation that was interrupted may have arrived only now.
+        let entry = self.hosts.store.get(&key(network, *address)).await;
+        let entry = entry.map_err(errors::from_store)?;
+        let holder = entry.as_ref().and_then(read);
+        Ok(holder.is_some_and(|holder| holder.host == self.host))
     }
 
     /// Everybody who has an address in a network.

@@ -41,8 +41,9 @@ pub struct Shared {
     pub catalog: watch::Sender<Option<(u64, Catalog)>>,
     /// Notified when unused addresses could not be released: the store did not answer.
     pub release_failed: Notify,
-    /// Notified when the connection to the store was interrupted and is back.
-    pub reconnected: Notify,
+    /// Notified when this host has to compare its records with the store again: the connection was interrupted and is
+    /// back, or an address that it had lost is free.
+    pub outdated: Notify,
     pub networks: Controller,
 }
 

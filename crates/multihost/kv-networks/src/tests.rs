@@ -317,6 +317,23 @@ async fn address_is_released_although_its_confirmation_was_interrupted() {
     assert_eq!(store.list("addresses").await.unwrap(), []);
 }
 
+#[tokio::test(start_paused = true)]
+async fn late_write_of_an_earlier_confirmation_loses_no_address() {
+    let store = Memory::default();
+    let mut host = TestHost::new(&store, "a");
+    let address = "10.0.0.2/24".parse().unwrap();
+    host.containers.insert("old".into(), address);
+    host.store.set_delay(SECOND);
+    let local = host.local();
+    let late_write = async {
+        sleep(SECOND * 3 / 2).await;
+        let earlier = TestHost::new(&store, "a").reservations;
+        earlier.confirm(&local).await.unwrap();
+    };
+    let (lost, ()) = tokio::join!(host.reservations.confirm(&local), late_write);
+    assert_eq!(lost.unwrap(), BTreeSet::new());
+}
+
 /// Host `a` starts a container. After `requests` of its requests, host `b` stops the first of its `used`
 /// containers, and a new host asks for the address that ends in `wanted`. Returns the addresses of both new containers.
 async fn start_beside_a_new_host(

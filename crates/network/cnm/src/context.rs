@@ -77,8 +77,6 @@ pub(crate) struct Context {
     pub relay_filter: Mutex<RelayFilter>,
     /// Reasons why `--cluster-store` or `--subnet-lease` does not work yet, by flag.
     pub waiting: Mutex<BTreeMap<&'static str, String>>,
-    /// The endpoints, by network and id, whose address another host has taken.
-    pub lost_endpoints: Mutex<BTreeSet<(String, String)>>,
     /// How many packets the tunnel devices without a fast path had sent when they were last looked at.
     pub sent_packets: Mutex<BTreeMap<(Ns, String), u64>>,
     state: Arc<Mutex<State>>,
@@ -128,7 +126,6 @@ impl Context {
             relayed_ports: tokio::sync::Mutex::default(),
             relay_filter: Mutex::default(),
             waiting: Mutex::default(),
-            lost_endpoints: Mutex::default(),
             sent_packets: Mutex::default(),
             state: Arc::new(Mutex::new(state)),
         }

@@ -17,8 +17,7 @@
 //!
 //! 7. `Context::state`.
 //! 8. One of the others: `Policies::watching`, a `Backlog`, a `PerId`, the table of `Ports`, the
-//!    store, and the context's `control_planes`, `waiting`, `lost_endpoints`, `sent_packets` and two
-//!    watch channels.
+//!    store, and the context's `control_planes`, `waiting`, `sent_packets` and two watch channels.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -50,6 +50,7 @@ pub use self::networks::{
 pub use self::ping::round_trip;
 pub use self::probe::Port;
 use self::report::Report;
+pub use self::route::{LOST_ADDRESS_ADVICE, lost_address};
 
 const ICMP: u8 = 1;
 

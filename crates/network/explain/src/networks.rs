@@ -74,6 +74,8 @@ pub struct Route {
     /// The sandbox's own addresses on the network, with the subnet's prefix length.
     pub from: Vec<IpNet>,
     pub to: Destination,
+    /// The container at either end whose address another host has taken.
+    pub lost_by: Option<String>,
     /// The address to reach. For a service's virtual IP, the address of one of its backends.
     pub address: IpAddr,
     /// Number of the service's backends, if the address asked for is a virtual IP.

@@ -8,6 +8,16 @@ use netstate::{KernelNetwork, Row};
 use crate::networks::{Decision, Destination, Route};
 use crate::report::{Report, list};
 
+pub const LOST_ADDRESS_ADVICE: &str = "Remove the container that has the address on the other host, \
+     or restart this container if it can get another address";
+
+/// Says that a container's address on a network of `--cluster-store` is reserved for another host.
+pub fn lost_address(container: &str, network: &str) -> String {
+    format!(
+        "another host has taken the address of {container} on network {network} while this host was gone"
+    )
+}
+
 /// Checks that there is a route from the container `name` to the address, and somebody at its end.
 pub(crate) fn check_endpoint(
     report: &mut Report,
@@ -23,6 +33,11 @@ pub(crate) fn check_endpoint(
         );
         return None;
     };
+    if let Some(container) = &route.lost_by {
+        let cause = lost_address(container, &route.network);
+        report.problem("endpoint", cause, LOST_ADDRESS_ADVICE);
+        return None;
+    }
     let own = list(&route.from, "no address");
     let (network, driver, address) = (&route.network, &route.driver, route.address);
     let mut text = format!("{name} has {own} on {network} (driver {driver}); ");

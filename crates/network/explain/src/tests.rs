@@ -159,6 +159,7 @@ fn route(to: Destination, address: [u8; 4]) -> Route {
         encrypted: false,
         from: vec!["10.0.1.2/24".parse().unwrap()],
         to,
+        lost_by: None,
         address: address.into(),
         backends: None,
         isolated: false,

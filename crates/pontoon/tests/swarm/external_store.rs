@@ -298,12 +298,79 @@ fn doctor_names_a_container_whose_address_another_host_has_taken() {
     wait_until(20, "the host waits for nothing", || {
         !findings().contains("is waiting")
     });
+    let explained = h2.sh(&format!(
+        "{} network explain former 10.99.7.1",
+        binary().display()
+    ));
+    assert!(
+        explained
+            .stdout
+            .contains("another host has taken the address of former"),
+        "{}",
+        explained.stdout
+    );
     h1.ok("docker rm -f new");
     h2.ok("docker stop former");
     wait_until(20, "the container starts again", || {
         h2.sh("docker start former").status == 0
     });
     assert!(!findings().contains("another host has taken"));
+    drop(store);
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn containers_keep_addresses_that_a_restored_store_gives_to_another_host() {
+    if skip_on_docker("Docker does not write its records back") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[2]);
+    let [h1, h2] = lab.hosts();
+    let outside = lab.outside();
+    let mut store = Store::new(StoreServer::Etcd, &outside);
+    store.start_daemon(&h1);
+    store.start_daemon(&h2);
+    let mut while_stopped = |line: &str| {
+        store.stop();
+        outside.ok(&format!("cd {}; {line}", outside.dir().display()));
+        store.start();
+    };
+    h1.ok("docker network create -d overlay --subnet 10.99.7.0/24 app");
+    run(&h1, "old1", "--network app --ip 10.99.7.11");
+    run(&h2, "old2", "--network app --ip 10.99.7.12");
+    while_stopped("cp -a etcd backup");
+    h1.ok("docker rm -f old1");
+    h2.ok("docker rm -f old2");
+    let start = |host: &Host, name: &str, address: &str| {
+        host.sh(&format!(
+            "docker rm -f {name}; docker run -d --name {name} --stop-timeout 0 --network app --ip {address} busybox sleep 1d"
+        ))
+    };
+    wait_until(40, "c1 starts", || {
+        start(&h1, "c1", "10.99.7.12").status == 0
+    });
+    wait_until(40, "c2 starts", || {
+        start(&h2, "c2", "10.99.7.11").status == 0
+    });
+    let logs = || [&h1, &h2].map(|host| std::fs::read_to_string(host.log()).unwrap());
+    while_stopped("rm -r etcd && mv backup etcd");
+    wait_until(
+        40,
+        "a host finds its address reserved for the other",
+        || logs().concat().contains("another host has taken"),
+    );
+    for host in [&h1, &h2] {
+        wait_until(20, "the warning ends", || {
+            !host
+                .ok("docker info 2>&1")
+                .contains("another host has taken")
+        });
+    }
+    wait_for_pings(&[(&h1, "c1", "c2"), (&h2, "c2", "c1")]);
+    for (host, address) in [(&h1, "10.99.7.11"), (&h2, "10.99.7.12")] {
+        let refusal = start(host, "twin", address).stderr;
+        assert!(refusal.contains("Address already in use"), "{refusal}");
+    }
     drop(store);
     lab.assert_clean();
 }

@@ -60,6 +60,7 @@ pub(super) fn load_state(
         path_mtus: BTreeMap::new(),
         remote: BTreeMap::new(),
         with_routed_clients: BTreeSet::new(),
+        lost_endpoints: BTreeSet::new(),
         pools: default_pools(config, store)?,
         ports,
         ingress_ports: IngressPorts::default(),

@@ -102,28 +102,29 @@ impl Controller {
         lock(&self.0.waiting).iter().map(warning).collect()
     }
 
-    /// Notes the endpoints, by network and id, whose address another host has taken.
-    pub fn set_lost_endpoints(&self, lost: BTreeSet<(String, String)>) {
-        *lock(&self.0.lost_endpoints) = lost;
+    /// Notes the ids of the endpoints whose address another host has taken.
+    pub fn set_lost_endpoints(&self, ids: BTreeSet<String>) {
+        self.0.state().lost_endpoints = ids;
     }
 
-    /// The warning of `docker info` about the containers that still have such an endpoint.
-    pub fn lost_address_warning(&self) -> Option<String> {
-        let local = self.local_endpoints().borrow().clone();
-        let name_of = |(network, id): &(String, String)| {
-            let endpoint = local.networks.get(network)?.get(id)?;
-            let name = endpoint.record.as_ref().map_or(id, |record| &record.name);
-            Some(name.clone())
-        };
-        let names = BTreeSet::from_iter(lock(&self.0.lost_endpoints).iter().filter_map(name_of));
-        if names.is_empty() {
-            return None;
+    /// The warnings of `docker info` about the containers that still have such an endpoint.
+    pub fn lost_address_warnings(&self) -> Vec<String> {
+        let state = self.0.state();
+        let mut warnings = Vec::new();
+        for sandbox in state.sandboxes.values() {
+            for endpoint in &sandbox.endpoints {
+                if state.lost_endpoints.contains(&endpoint.id)
+                    && let Ok(network) = state.network(&endpoint.network)
+                {
+                    let cause = explain::lost_address(sandbox.spec.name(), &network.name);
+                    warnings.push(format!(
+                        "WARNING: {cause}. {}",
+                        explain::LOST_ADDRESS_ADVICE
+                    ));
+                }
+            }
         }
-        let names = Vec::from_iter(names).join(", ");
-        Some(format!(
-            "WARNING: another host has taken the address of {names} while this host was gone. \
-             Free an address if the network is full, then restart each such container."
-        ))
+        warnings
     }
 
     /// Says where IPv6 clients may get past the host's firewall.

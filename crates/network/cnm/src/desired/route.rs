@@ -43,6 +43,10 @@ pub(crate) fn route(state: &State, source: &Sandbox, to: IpAddr) -> Option<Route
         (None, None) if is_gateway => Destination::Gateway,
         (None, None) => Destination::Unknown,
     };
+    let lost_by = [Some((source, from)), holder]
+        .into_iter()
+        .flatten()
+        .find(|(_, endpoint)| state.lost_endpoints.contains(&endpoint.id));
     let service_rows = service.into_iter().flat_map(|backend| backend.rows);
     let tunnels = state.tunnel_driver(network);
     let rows = owners.into_values().flatten().chain(service_rows);
@@ -70,6 +74,7 @@ pub(crate) fn route(state: &State, source: &Sandbox, to: IpAddr) -> Option<Route
         encrypted: encrypting.is_some(),
         from: from.addresses().collect(),
         to: destination,
+        lost_by: lost_by.map(|(sandbox, _)| sandbox.spec.name().into()),
         address,
         backends,
         fast_path: tunnels.map(|driver| driver.fast_path(network, &state.host).map(|()| sockets)),

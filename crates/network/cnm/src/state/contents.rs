@@ -35,6 +35,8 @@ pub(crate) struct State {
     pub remote: BTreeMap<String, RemoteEndpoints>,
     /// The networks on which another host has announced a [routed client](peers::NameRecord::is_routed_client).
     pub with_routed_clients: BTreeSet<String>,
+    /// The ids of the endpoints whose address another host has taken.
+    pub lost_endpoints: BTreeSet<String>,
     pub pools: Pools,
     pub ports: Arc<Ports>,
     pub ingress_ports: IngressPorts,
