@@ -19,7 +19,7 @@ use crate::control_plane::StoreControlPlane;
 use crate::errors;
 use crate::exchange::Exchange;
 use crate::hosts::Hosts;
-use crate::reservations::{self, EndpointId, Reservations};
+use crate::reservations::{EndpointId, Reservations};
 use crate::shared::{Config, Shared, Status};
 
 const FLAG: &str = "--cluster-store";
@@ -206,7 +206,7 @@ impl Shared {
         tokio::select! {
             () = exchange.publisher.publish(lease, &lost) => {}
             () = self.release_later() => {}
-            () = self.reclaim_later(&lost) => {}
+            () = self.reclaim_later(&lost), if !lost.is_empty() => {}
         }
         Ok(())
     }
@@ -250,15 +250,14 @@ impl Shared {
     /// only have had it in the backup from which the store was restored.
     async fn reclaim_later(&self, lost: &BTreeSet<EndpointId>) {
         loop {
-            let mut places = reservations::used_places(&self.local());
-            places.retain(|(endpoint, _)| lost.contains(endpoint));
-            if places.is_empty() {
-                return std::future::pending().await;
-            }
             sleep(retry::jittered(RETRY_AFTER)).await;
-            for (_, (network, address)) in places {
-                let key = reservations::key(&network, address);
-                if let Ok(None) = self.store.get(&key).await {
+            for endpoint in lost {
+                if self.reservations.can_reclaim(endpoint, &self.local()).await {
+                    let (network, endpoint) = endpoint;
+                    info!(
+                        network,
+                        endpoint, "the address of a container is free again"
+                    );
                     self.outdated.notify_one();
                 }
             }

@@ -148,8 +148,7 @@ impl Reservations {
         self.joining()
             .retain(|(place, _), claim| *claim == Claim::Asked || !used.contains(place));
         for entry in entries {
-            let is_own = read(&entry).is_some_and(|reservation| reservation.host == self.host);
-            let place = place(&entry.key).filter(|_| is_own);
+            let place = place(&entry.key).filter(|_| self.is_own(&entry));
             if place.is_some_and(|place| !joining.contains(&place) && !used.contains(&place)) {
                 match self
                     .hosts
@@ -199,8 +198,25 @@ impl Reservations {
         // The write of a confirmation that was interrupted may have arrived only now.
         let entry = self.hosts.store.get(&key(network, *address)).await;
         let entry = entry.map_err(errors::from_store)?;
-        let holder = entry.as_ref().and_then(read);
-        Ok(holder.is_some_and(|holder| holder.host == self.host))
+        Ok(entry.is_some_and(|entry| self.is_own(&entry)))
+    }
+
+    /// Whether the endpoint still exists, and no other host has one of its addresses.
+    pub async fn can_reclaim(&self, endpoint: &EndpointId, local: &LocalEndpoints) -> bool {
+        let mut places = used_places(local);
+        places.retain(|(user, _)| user == endpoint);
+        for (_, (network, address)) in &places {
+            match self.hosts.store.get(&key(network, *address)).await {
+                Ok(None) => {}
+                Ok(Some(entry)) if self.is_own(&entry) => {}
+                _ => return false,
+            }
+        }
+        !places.is_empty()
+    }
+
+    fn is_own(&self, entry: &Entry) -> bool {
+        read(entry).is_some_and(|reservation| reservation.host == self.host)
     }
 
     /// Everybody who has an address in a network.

@@ -334,6 +334,29 @@ async fn late_write_of_an_earlier_confirmation_loses_no_address() {
     assert_eq!(lost.unwrap(), BTreeSet::new());
 }
 
+#[tokio::test]
+async fn lost_address_can_be_reclaimed_once_no_other_host_has_it() {
+    let store = Memory::default();
+    let [mut a, mut b] = ["a", "b"].map(|name| TestHost::new(&store, name));
+    let address: IpNet = "10.0.0.2/24".parse().unwrap();
+    a.containers.insert("new".into(), address);
+    a.come().await;
+    b.containers.insert("old".into(), address);
+    b.come().await;
+    let lost = b.lost.first().unwrap();
+    assert!(!b.reservations.can_reclaim(lost, &b.local()).await);
+    a.stop().await;
+    assert!(b.reservations.can_reclaim(lost, &b.local()).await);
+    // Another container of the same host has asked for the address.
+    let asked = b
+        .reservations
+        .put("net", address.addr(), "third", Expected::Absent);
+    assert!(asked.await.unwrap());
+    assert!(b.reservations.can_reclaim(lost, &b.local()).await);
+    let without = LocalEndpoints::default();
+    assert!(!b.reservations.can_reclaim(lost, &without).await);
+}
+
 /// Host `a` starts a container. After `requests` of its requests, host `b` stops the first of its `used`
 /// containers, and a new host asks for the address that ends in `wanted`. Returns the addresses of both new containers.
 async fn start_beside_a_new_host(

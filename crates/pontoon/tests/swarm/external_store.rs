@@ -359,7 +359,8 @@ fn containers_keep_addresses_that_a_restored_store_gives_to_another_host() {
         "a host finds its address reserved for the other",
         || logs().concat().contains("another host has taken"),
     );
-    for host in [&h1, &h2] {
+    // h1 may compare its records only while h2 waits for that.
+    for host in [&h1, &h2, &h1] {
         wait_until(20, "the warning ends", || {
             !host
                 .ok("docker info 2>&1")
