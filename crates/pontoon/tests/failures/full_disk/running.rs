@@ -233,9 +233,10 @@ fn command_that_fails_half_way_can_be_repeated() {
         "truncate -s -400k $D/ballast/big; sync -f $D",
     );
     let one_block = (Fault::NoSpace, "truncate -s -4k $D/ballast/big; sync -f $D");
+    // A new database shrinks after a few commits. The second start lets that happen before the disk is full.
     disk.ok(
         "docker network create front; id=$(docker run -d --name late busybox sleep 1d)
-        docker kill late; rm $D/containers/$id/resolv.conf*",
+        docker kill late; docker start late; docker kill late; rm $D/containers/$id/resolv.conf*",
     );
     let resolver = "docker network connect front late || true
         docker exec late grep 127.0.0.11 /etc/resolv.conf; docker exec late touch /file";
