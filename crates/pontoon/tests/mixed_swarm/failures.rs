@@ -41,9 +41,13 @@ fn assert_recovery_from_daemon_crashes(nodes: &[Host; 2], engines: [Engine; 2]) 
         host.restart_daemon().unwrap();
         match engine {
             // Docker's containers end with their daemon in a swarm. The start needs a manager, and an election takes a while.
-            // An attempt fails only after half a minute if dockerd is just removing the network.
             Docker => {
-                wait_until(2 * TIMEOUT, "the container starts again", || {
+                // While dockerd removes the network of its former task, a start can time out. The next
+                // start then asks no manager, and takes an address that another node has.
+                wait_until(2 * TIMEOUT, "the node runs a task again", || {
+                    !host.ok("docker ps -q -f name=rr").is_empty()
+                });
+                wait_until(TIMEOUT, "the container starts again", || {
                     host.sh(&format!("docker start {own}")).status == 0
                 });
             }
