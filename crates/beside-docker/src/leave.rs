@@ -99,5 +99,6 @@ impl Departure {
 fn is_younger(network: &Inspect, data_root: &Path) -> bool {
     let installed = data_root.metadata().and_then(|root| root.created());
     let created = network.created.0.parse::<jiff::Timestamp>();
-    matches!((installed, created), (Ok(installed), Ok(created)) if installed < SystemTime::from(created))
+    let created = created.and_then(SystemTime::try_from);
+    matches!((installed, created), (Ok(installed), Ok(created)) if installed < created)
 }

@@ -52,9 +52,8 @@ fn advertisement(mac: Mac, ip: Ipv6Addr) -> Vec<u8> {
 
 /// Computes the internet checksum of an even number of bytes.
 pub fn checksum(bytes: &[u8]) -> [u8; 2] {
-    let words = bytes
-        .chunks_exact(2)
-        .map(|w| u32::from(w[0]) << 8 | u32::from(w[1]));
+    let (words, _) = bytes.as_chunks();
+    let words = words.iter().map(|w| u32::from(u16::from_be_bytes(*w)));
     let fold = |sum: u32| (sum & 0xffff) + (sum >> 16);
     (!(fold(fold(words.sum())) as u16)).to_be_bytes()
 }

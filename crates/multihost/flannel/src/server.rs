@@ -87,7 +87,7 @@ pub async fn serve_socket(path: PathBuf, state: AgentState) -> Infallible {
         Ok(listener) => listener,
         Err(error) => {
             warn!(socket = %path.display(), %error, "cannot listen for pontoon drift and pontoon doctor");
-            return std::future::pending().await;
+            std::future::pending::<!>().await
         }
     };
     let routes = Router::new().fallback(command).with_state(state);

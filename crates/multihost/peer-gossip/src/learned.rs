@@ -25,7 +25,7 @@ pub type EntryId = (String, String, String);
 
 /// Endpoints' ids, which usually have 64 bytes, in one block of memory. A string for each id would
 /// fragment the heap during a join.
-type PackedIds = HashSet<SmallVec<[u8; 64]>>;
+type PackedIds = HashSet<SmallVec<u8, 64>>;
 
 /// Sorts the ids, so that the order of changes does not depend on their hashes.
 fn unpack(ids: PackedIds) -> BTreeSet<String> {

@@ -228,14 +228,7 @@ fn open_live(path: &Path, rebooted: bool) -> Result<Database> {
         synced: false,
         ..Options::default()
     };
-    let open = || {
-        let mut live = Database::open(path, options)?;
-        if rebooted {
-            live.verify()?;
-        }
-        Ok(live)
-    };
-    match open() {
+    match Database::open(path, options) {
         Err(disk::Error {
             problem: Problem::Damaged(reason),
             ..

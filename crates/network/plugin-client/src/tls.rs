@@ -30,7 +30,7 @@ impl TlsConfig {
             Servers::InFiles(vec![self.ca_file.clone().into()])
         };
         let identity = (Path::new(&self.cert_file), Path::new(&self.key_file));
-        let identity = Some(identity).filter(|_| !self.cert_file.is_empty());
+        let identity = (!self.cert_file.is_empty()).then_some(identity);
         trust::client(&servers, identity).map(Arc::new)
     }
 }

@@ -101,7 +101,7 @@ async fn show_progress(host: &str, mut phase: Phase, is_on: bool) -> std::conver
     // Each request by ssh is a login, which may ask for a password.
     if host.starts_with("ssh://") {
         eprintln!("waiting for the nodes");
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     }
     loop {
         tokio::time::sleep(POLL).await;

@@ -147,7 +147,7 @@ async fn follow(
     disk::replace_file(file, text.as_bytes(), 0o644, disk::Survives::PowerCut)?;
     let _ = leased.try_send(engine);
     tokio::select! {
-        failed = agent.run() => Ok(failed?),
-        never = flannel::serve_socket(socket, state) => Ok(never),
+        Err(error) = agent.run() => Err(error.into()),
+        never = flannel::serve_socket(socket, state) => never,
     }
 }

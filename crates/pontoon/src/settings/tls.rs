@@ -36,7 +36,9 @@ pub fn read(options: &Options) -> Result<Option<Tls>> {
     let key_file = path("tlskey", "key.pem");
     let key = PrivateKeyDer::from_pem_file(&key_file)
         .with_context(|| format!("cannot read --tlskey {}", key_file.display()))?;
-    let builder = ServerConfig::builder();
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let builder =
+        ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let verifies_clients = options.bool("tlsverify", true);
     let builder = if verifies_clients {
         let ca_file = path("tlscacert", "ca.pem");

@@ -47,6 +47,8 @@ pub struct Database {
 
 impl Database {
     /// Opens a file, or creates it with mode 0600, and brings it to the current format.
+    ///
+    /// Verifies all checksums first. A commit that a crash has torn is undone; any other damage is an error, and the file stays as it is.
     pub fn open(path: &Path, options: Options) -> Result<Self, Error> {
         let redb = open_redb(path, options).map_err(|problem| Error::new(path, problem))?;
         Ok(Self {
@@ -65,19 +67,6 @@ impl Database {
             file: PathBuf::new(),
             options,
         })
-    }
-
-    /// Verifies the checksums of the whole file and goes back to the last intact commit if the latest one is torn.
-    pub fn verify(&mut self) -> Result<(), Error> {
-        let redb = self.redb.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let check = || {
-            Ok(redb
-                .as_mut()
-                .map(redb::Database::check_integrity)
-                .transpose()?)
-        };
-        panic_is_damage(check).map_err(|problem| Error::new(&self.file, problem))?;
-        Ok(())
     }
 
     pub fn read<T>(
@@ -196,7 +185,9 @@ fn open_redb(path: &Path, options: Options) -> Result<redb::Database, Problem> {
     let lock = |file| file::Allocated::lock(file, options.synced);
     if path.symlink_metadata().map_err(|error| error.kind()).err() != Some(io::ErrorKind::NotFound)
     {
-        return on_backend(lock(open_private(path)?)?, options);
+        let file = open_private(path)?;
+        refuse_empty(&file)?;
+        return on_backend(lock(file)?, options);
     }
     // A new file gets its name once it is whole: redb refuses one that a crash has left half made.
     let unnamed = path.with_added_extension("creating");
@@ -216,11 +207,20 @@ fn on_backend(
 ) -> Result<redb::Database, Problem> {
     let mut builder = redb::Builder::new();
     builder.set_cache_size(options.cache);
+    builder.set_check_integrity_on_open(true);
     panic_is_damage(|| {
         let redb = builder.create_with_backend(storage)?;
         options.format.check_or_migrate(&redb)?;
         Ok(redb)
     })
+}
+
+/// Fails for a file without content, which redb would take for a new database.
+pub(crate) fn refuse_empty(file: &File) -> Result<(), Problem> {
+    if file.metadata()?.len() == 0 {
+        return Err(Problem::Damaged("it is empty".into()));
+    }
+    Ok(())
 }
 
 pub(crate) fn open_private(path: &Path) -> io::Result<File> {

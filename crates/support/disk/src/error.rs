@@ -51,7 +51,7 @@ impl Error {
     }
 }
 
-/// redb trusts a file that is marked as closed, and panics on a page that never reached the disk.
+/// Turns a panic of redb on an invalid page into an error.
 pub fn panic_is_damage<T>(f: impl FnOnce() -> Result<T, Problem>) -> Result<T, Problem> {
     let damaged = |_| Err(Problem::Damaged("a page is invalid".into()));
     catch_unwind(AssertUnwindSafe(f)).unwrap_or_else(damaged)
@@ -66,7 +66,7 @@ impl<E: Into<redb::Error>> From<E> for Problem {
             redb::Error::Io(error) if matches!(error.kind(), InvalidData | UnexpectedEof) => {
                 Self::Damaged(error.to_string())
             }
-            // redb 4 has no code to upgrade such a file.
+            // redb has no code to upgrade such a file.
             redb::Error::UpgradeRequired(format) => Self::RedbFormat(format),
             other => Self::Other(other),
         }

@@ -4,7 +4,7 @@ use std::fs::{File, TryLockError};
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use redb::{DatabaseError, StorageBackend};
+use redb::{BackendError, DatabaseError, StorageBackend};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
@@ -52,13 +52,13 @@ impl Drop for Allocated {
 }
 
 impl StorageBackend for Allocated {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.file.metadata()?.len())
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(out, offset)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.file.read_exact_at(out, offset)?)
     }
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let before = self.len()?;
         self.allocate(before, len)?;
         self.file.set_len(len)?;
@@ -69,13 +69,13 @@ impl StorageBackend for Allocated {
         }
         Ok(())
     }
-    fn sync_data(&self) -> io::Result<()> {
-        match self.synced {
-            true => self.file.sync_data(),
-            false => Ok(()),
+    fn sync_data(&self) -> Result<(), BackendError> {
+        if self.synced {
+            self.file.sync_data()?;
         }
+        Ok(())
     }
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(data, offset)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.file.write_all_at(data, offset)?)
     }
 }

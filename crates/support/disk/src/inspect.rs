@@ -7,6 +7,7 @@ use std::path::Path;
 use redb::StorageBackend as _;
 use redb::backends::InMemoryBackend;
 
+use crate::database::refuse_empty;
 use crate::error::{Problem, panic_is_damage};
 
 const MAX_SIZE: u64 = 256 << 20;
@@ -17,9 +18,7 @@ const HEADER: u64 = 512;
 /// Verifies the checksums of a copy in memory. Returns `false` if there is no verdict, because the
 /// file is too large or is written all the time.
 pub fn inspect(path: &Path) -> Result<bool, Problem> {
-    if path.metadata()?.len() == 0 {
-        return Err(Problem::Damaged("it is empty".into()));
-    }
+    refuse_empty(&File::open(path)?)?;
     for _ in 0..3 {
         if path.metadata()?.len() > MAX_SIZE {
             break;
@@ -30,7 +29,8 @@ pub fn inspect(path: &Path) -> Result<bool, Problem> {
             return panic_is_damage(|| {
                 let mut builder = redb::Builder::new();
                 builder.set_cache_size(CHUNK);
-                builder.create_with_backend(copy)?.check_integrity()?;
+                builder.set_check_integrity_on_open(true);
+                builder.create_with_backend(copy)?;
                 Ok(true)
             });
         }
@@ -44,7 +44,7 @@ fn header(path: &Path) -> io::Result<Vec<u8>> {
     Ok(header)
 }
 
-fn copy(path: &Path) -> io::Result<InMemoryBackend> {
+fn copy(path: &Path) -> Result<InMemoryBackend, redb::BackendError> {
     let file = File::open(path)?;
     let length = file.metadata()?.len();
     let mut file = file.take(length);

@@ -49,8 +49,7 @@ fn entries_survive_reopening() {
         let error = Database::open(&path, options).err().unwrap();
         assert!(matches!(error.problem, Problem::InUse), "{error}");
         drop(database);
-        let mut database = Database::open(&path, options).unwrap();
-        database.verify().unwrap();
+        let database = Database::open(&path, options).unwrap();
         let entries = animals(&database);
         assert_eq!(entries, [("cat".to_owned(), 4)]);
         let mode = path.metadata().unwrap().permissions().mode();
@@ -91,8 +90,7 @@ fn older_format_is_migrated_or_refused() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("zoo.redb");
     // The first versions stored no number.
-    let file = open_private(&path).unwrap();
-    let first = redb::Builder::new().create_file(file).unwrap();
+    let first = redb::Database::create(&path).unwrap();
     let transaction = first.begin_write().unwrap();
     let mut rows = transaction.open_table(ANIMALS.definition()).unwrap();
     rows.insert("cat", b"4".as_slice()).unwrap();
@@ -145,9 +143,42 @@ fn files_that_redb_cannot_open_are_left_alone() {
     assert_eq!(std::fs::read(&path).unwrap(), torn);
 }
 
-/// A power cut can leave any part of a file that was never synced.
+/// Copies of a file, each with one kind of damage in one place.
+fn damaged_copies(intact: &[u8]) -> Vec<(String, Vec<u8>)> {
+    const PAGE: usize = 4096;
+    const HEADER: usize = 320;
+    let changed = |change: &dyn Fn(&mut Vec<u8>)| {
+        let mut copy = intact.to_vec();
+        change(&mut copy);
+        copy
+    };
+    let mut copies = vec![("empty".to_owned(), Vec::new())];
+    for at in 0..HEADER {
+        copies.push((format!("bit at {at}"), changed(&|copy| copy[at] ^= 1)));
+    }
+    for (number, page) in intact.chunks(PAGE).enumerate() {
+        let Some(last) = page.iter().rposition(|byte| *byte != 0) else {
+            continue;
+        };
+        let start = number * PAGE;
+        let zeroed = changed(&|copy| copy[start..][..PAGE].fill(0));
+        copies.push((format!("page {number} zeroed"), zeroed));
+        let flipped = changed(&|copy| copy[start + last] ^= 1);
+        copies.push((format!("bit in page {number}"), flipped));
+        let cut = intact[..start + 100].to_vec();
+        copies.push((format!("cut in page {number}"), cut));
+    }
+    // redb 4.4 fell back to a commit slot with a wrong checksum, whose flags then said that it had no tables.
+    let slots = changed(&|copy| {
+        copy[64 + 1..][..2].fill(0);
+        copy[64 + 128 + 1..][..2].fill(0);
+    });
+    copies.push(("both commit slots".to_owned(), slots));
+    copies
+}
+
 #[test]
-fn file_with_missing_pages_opens_or_counts_as_damaged() {
+fn damaged_file_opens_whole_or_is_refused_and_left_as_it_is() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("zoo.redb");
     let options = Options {
@@ -155,27 +186,34 @@ fn file_with_missing_pages_opens_or_counts_as_damaged() {
         ..Options::default()
     };
     let database = Database::open(&path, options).unwrap();
+    // Twice, because the last commit before a crash may be torn, and is then undone.
     database.set_json(ANIMALS, "cat", Some(&4)).unwrap();
-    let while_open = std::fs::read(&path).unwrap();
+    database.set_json(ANIMALS, "cat", Some(&4)).unwrap();
+    let crashed = std::fs::read(&path).unwrap();
     drop(database);
-    let mut damaged = 0;
-    for intact in [while_open, std::fs::read(&path).unwrap()] {
-        let pages = intact.chunks(4096).enumerate();
-        for (number, _) in pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0)) {
-            let mut zeroed = intact.clone();
-            zeroed[number * 4096..][..4096].fill(0);
-            for torn in [&zeroed[..], &intact[..number * 4096 + 100]] {
-                std::fs::write(&path, torn).unwrap();
-                let opened = Database::open(&path, options);
-                match opened.and_then(|mut file| file.verify().and_then(|()| read(&file))) {
-                    Ok(_) => {}
-                    Err(error) if matches!(error.problem, Problem::Damaged(_)) => damaged += 1,
-                    Err(error) => panic!("page {number}: {error}"),
+    let closed = std::fs::read(&path).unwrap();
+
+    for (state, intact) in [("crashed", crashed), ("closed", closed)] {
+        let mut refused = 0;
+        for (damage, bytes) in damaged_copies(&intact) {
+            std::fs::write(&path, &bytes).unwrap();
+            match Database::open(&path, options) {
+                Ok(database) => {
+                    let cat = [("cat".to_owned(), 4)];
+                    assert_eq!(animals(&database), cat, "{state}, {damage}");
+                }
+                Err(error) => {
+                    refused += 1;
+                    let is_named =
+                        matches!(error.problem, Problem::Damaged(_) | Problem::RedbFormat(_));
+                    assert!(is_named, "{state}, {damage}: {error}");
+                    let is_unchanged = std::fs::read(&path).unwrap() == bytes;
+                    assert!(is_unchanged, "{state}, {damage}: the file has changed");
                 }
             }
         }
+        assert!(refused > 10, "{state}: {refused}");
     }
-    assert!(damaged > 2);
 }
 
 #[test]

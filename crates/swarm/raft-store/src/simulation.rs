@@ -54,15 +54,15 @@ impl Blocks {
 }
 
 impl redb::StorageBackend for Drive {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, redb::BackendError> {
         Ok(self.lock().data.len() as u64)
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), redb::BackendError> {
         let blocks = self.lock();
         out.copy_from_slice(&blocks.data[blocks.range(offset, out.len())?]);
         Ok(())
     }
-    fn set_len(&self, length: u64) -> io::Result<()> {
+    fn set_len(&self, length: u64) -> Result<(), redb::BackendError> {
         let mut blocks = self.lock();
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         let before = blocks.data.len();
@@ -72,11 +72,11 @@ impl redb::StorageBackend for Drive {
         blocks.data.resize(length, 0);
         Ok(())
     }
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), redb::BackendError> {
         self.lock().unsynced.clear();
         Ok(())
     }
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), redb::BackendError> {
         let mut blocks = self.lock();
         let range = blocks.range(offset, data.len())?;
         let (length, bytes) = (blocks.data.len(), blocks.data[range.clone()].to_vec());

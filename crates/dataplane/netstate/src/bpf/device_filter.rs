@@ -14,7 +14,6 @@ pub struct Instruction(pub u8, pub u8, pub i16, pub i32);
 pub fn attach_device_filter(cgroup: &OwnedFd, program: &[Instruction]) -> io::Result<()> {
     let encode = |&Instruction(code, source, off, imm): &Instruction| bpf_insn {
         code,
-        _bitfield_align_1: [],
         _bitfield_1: bpf_insn::new_bitfield_1(0, source),
         off,
         imm,

@@ -143,7 +143,7 @@ impl Row {
             Row::PolicyFilter(filter) => (&Ns::Host, Item::PolicyFilter(filter.key())),
             Row::Neighbour { ns, link, ip, .. } => (ns, Item::Neighbour(link.clone(), *ip)),
             Row::Fdb { ns, link, mac, dst } => {
-                let vtep = Some(*dst).filter(|_| *mac == Mac::ANY);
+                let vtep = (*mac == Mac::ANY).then_some(*dst);
                 (ns, Item::Fdb(link.clone(), *mac, vtep))
             }
             Row::WireGuard(w) => (&w.ns, Item::WireGuard(w.link.clone())),

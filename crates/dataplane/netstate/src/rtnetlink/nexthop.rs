@@ -85,7 +85,9 @@ pub fn parse(body: &[u8], ns: &Ns, names: &BTreeMap<u32, String>) -> Option<Obse
             id,
             link: String::new(),
             members: members
-                .chunks_exact(8)
+                .as_chunks::<8>()
+                .0
+                .iter()
                 .filter_map(|member| wire::u32_at(member, 0))
                 .collect(),
             // These are not compared: each change of the members sets them.

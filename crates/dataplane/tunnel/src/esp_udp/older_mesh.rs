@@ -114,8 +114,8 @@ impl EspUdp {
 
     /// Whether the payload of an IP packet belongs to a TLS connection between the daemons.
     pub(super) fn is_control(&self, protocol: u8, payload: &[u8]) -> bool {
-        let mut ports = payload.chunks_exact(2).take(2);
-        let is_used = |port: u16| ports.any(|used| used == port.to_be_bytes());
+        let mut ports = payload.as_chunks().0.iter().take(2);
+        let is_used = |port: u16| ports.any(|used| *used == port.to_be_bytes());
         protocol == TCP && self.control_port.is_some_and(is_used)
     }
 

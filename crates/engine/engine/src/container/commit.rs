@@ -215,7 +215,7 @@ impl Inner {
                 )));
             }
             let is_empty = layers.meta(&layer)?.tar_size <= EMPTY_TAR;
-            Ok(Some(layer).filter(|_| !is_empty))
+            Ok((!is_empty).then_some(layer))
         })
         .await
     }

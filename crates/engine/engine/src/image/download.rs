@@ -329,12 +329,12 @@ impl Partial {
                 path.display()
             )));
         }
-        let mut hasher = Sha256::new();
+        let mut hasher = digest_io::IoWrapper(Sha256::new());
         let written = io::copy(&mut file, &mut hasher).doing(what())?;
         file.seek(io::SeekFrom::Start(written)).doing(what())?;
         Ok(Self {
             file: Arc::new(file),
-            hasher,
+            hasher: hasher.0,
             written,
         })
     }

@@ -366,9 +366,9 @@ fn pack_layer(folder: &PluginFolder) -> io::Result<String> {
         &mut tar,
     )?;
     tar.finish()?;
-    let mut hasher = Sha256::new();
+    let mut hasher = digest_io::IoWrapper(Sha256::new());
     io::copy(&mut File::open(&path)?, &mut hasher)?;
-    let digest = format!("sha256:{}", hex::encode(hasher.finalize()));
+    let digest = format!("sha256:{}", hex::encode(hasher.0.finalize()));
     disk::rename(&path, &folder.blob(&digest), disk::Survives::Crash)?;
     Ok(digest)
 }

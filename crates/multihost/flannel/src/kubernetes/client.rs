@@ -25,6 +25,7 @@ use tower::util::BoxCloneSyncService;
 use tower::{BoxError, ServiceBuilder, ServiceExt as _};
 use trust::Servers;
 
+const INVALID_PROXY: &str = "the proxy's URL is invalid";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn new(mut config: Config) -> Result<Client, BoxError> {
@@ -82,10 +83,12 @@ fn connector(
         return Ok(BoxCloneSyncService::new(tcp.map_err(Into::into)));
     };
     // The matcher takes the login out of the URL.
-    let matcher = Matcher::builder().all(proxy.to_string()).build();
+    let matcher = Matcher::builder().all(proxy.to_string());
+    // Its error could quote the password.
+    let matcher = matcher.build_strict().map_err(|_| INVALID_PROXY)?;
     let proxy = matcher
         .intercept(&Uri::from_static("https://any"))
-        .ok_or("the proxy's URL is invalid")?;
+        .ok_or(INVALID_PROXY)?;
     match proxy.uri().scheme_str() {
         Some("http") => {
             let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp);

@@ -35,8 +35,8 @@ pub fn decode(body: &[u8]) -> Result<Vec<&[u8]>, Error> {
         .split_at_checked(usize::from(count) * 2)
         .ok_or(Error::Truncated)?;
     let mut parts = Vec::new();
-    for length in lengths.chunks_exact(2) {
-        let length = usize::from(u16::from_be_bytes([length[0], length[1]]));
+    for length in lengths.as_chunks().0 {
+        let length = usize::from(u16::from_be_bytes(*length));
         let Some((part, tail)) = rest.split_at_checked(length) else {
             break;
         };

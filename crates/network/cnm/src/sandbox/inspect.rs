@@ -75,7 +75,7 @@ fn settings(state: &State, network: &Network, endpoint: &Endpoint) -> EndpointSe
         ipv6_gateway: gateway(true),
         global_ipv6_address: ip(endpoint.ipv6),
         global_ipv6_prefix_len: prefix(endpoint.ipv6),
-        dns_names: Some(endpoint.names.clone()).filter(|_| !network.is_predefined()),
+        dns_names: (!network.is_predefined()).then(|| endpoint.names.clone()),
         ..endpoint.settings.clone()
     }
 }

@@ -70,7 +70,7 @@ fn random_rules(random: &mut Random, one_without_in: usize) -> Rules {
         .get(random.below(6))
         .map(|&(first, last)| (first, last, random.below(2) == 0)),
     });
-    Some(rules.collect()).filter(|_| has_label)
+    has_label.then(|| rules.collect())
 }
 
 fn label(key: &str, rules: &Rules) -> String {

@@ -207,7 +207,7 @@ fn ingress_attachment(node: &pb::Node) -> Result<Option<(SharedNetwork, Vec<IpNe
     let ingress = node.attachments.iter().find_map(|a| {
         let network = a.network.as_deref()?;
         let is_ingress = network.spec.as_ref().is_some_and(|s| s.ingress);
-        Some((network, &a.addresses)).filter(|_| is_ingress && !a.addresses.is_empty())
+        (is_ingress && !a.addresses.is_empty()).then_some((network, &a.addresses))
     });
     let Some((network, addresses)) = ingress else {
         return Ok(None);

@@ -4,8 +4,9 @@ use aws_lc_rs::rand;
 use base64::prelude::*;
 use crypto_secretbox::aead::Aead;
 use crypto_secretbox::{KeyInit, Nonce, XSalsa20Poly1305};
+use pkcs8::der::{Encode, asn1::OctetStringRef};
 use pkcs8::pkcs5::{EncryptionScheme, pbes2};
-use pkcs8::{EncryptedPrivateKeyInfo, PrivateKeyInfo, der::Encode};
+use pkcs8::{EncryptedPrivateKeyInfoRef, PrivateKeyInfoRef};
 use prost::Message;
 use swarm_wire::pb::{Cluster, EncryptionKey, MaybeEncryptedRecord, maybe_encrypted_record};
 
@@ -89,31 +90,31 @@ impl UnlockKey {
         let (salt, iv) = (random::<8>()?, random::<16>()?);
         let parameters = pbes2::Parameters {
             kdf: pbes2::Kdf::Pbkdf2(pbes2::Pbkdf2Params {
-                salt: &salt,
+                salt: pbes2::Salt::new(salt).map_err(failed)?,
                 iteration_count: ITERATIONS,
                 key_length: None,
                 prf: pbes2::Pbkdf2Prf::HmacWithSha1,
             }),
-            encryption: pbes2::EncryptionScheme::Aes256Cbc { iv: &iv },
+            encryption: pbes2::EncryptionScheme::Aes256Cbc { iv },
         };
         let scheme = EncryptionScheme::from(parameters);
-        let encrypted_data = &scheme.encrypt(&self.0, der).map_err(failed)?;
-        let info = EncryptedPrivateKeyInfo {
+        let encrypted = scheme.encrypt(&self.0, der).map_err(failed)?;
+        let info = EncryptedPrivateKeyInfoRef {
             encryption_algorithm: scheme,
-            encrypted_data,
+            encrypted_data: OctetStringRef::new(&encrypted).map_err(failed)?,
         };
         info.to_der().map_err(failed)
     }
 
     /// Fails with [`Error::Locked`] if this is not the right key.
     pub(super) fn decrypt_private_key(&self, der: &[u8]) -> Result<Vec<u8>, Error> {
-        let info = EncryptedPrivateKeyInfo::try_from(der).map_err(failed)?;
+        let info = EncryptedPrivateKeyInfoRef::try_from(der).map_err(failed)?;
         let decrypted = info
             .encryption_algorithm
-            .decrypt(&self.0, info.encrypted_data);
+            .decrypt(&self.0, info.encrypted_data.as_bytes());
         let key = decrypted.map_err(|_| Error::Locked)?;
         // The padding of a wrongly decrypted key is right now and then.
-        PrivateKeyInfo::try_from(key.as_slice()).map_err(|_| Error::Locked)?;
+        PrivateKeyInfoRef::try_from(key.as_slice()).map_err(|_| Error::Locked)?;
         Ok(key)
     }
 

@@ -105,7 +105,7 @@ fn limited(
         }
         let made = function(args)?;
         let spend = |left: usize| left.checked_sub(size(&made));
-        left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend)
+        left.try_update(Ordering::Relaxed, Ordering::Relaxed, spend)
             .map_err(|_| too_long())?;
         Ok(made)
     }
