@@ -28,16 +28,20 @@ jobs:
       options: --privileged --init --cgroupns=host --tmpfs /run:exec,dev,suid --volume /tmp --volume /lib/modules:/lib/modules:ro
     env:
       CARGO_INCREMENTAL: "0"
+      REQUIRE_ADVISORIES: "1"
     steps:
       - &checkout
-        uses: actions/checkout@v4
+        uses: actions/checkout@v7
         with:
           # The upgrade tests build earlier releases.
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - &rust
         name: Set up git and Rust
         run: |
@@ -64,7 +68,7 @@ jobs:
           *) make test-full "AREA=$PART" ;;
           esac
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: logs-${{ matrix.area }}
           path: |
@@ -84,7 +88,7 @@ jobs:
         run: |
           make dist
           test -e "target/dist/pontoon-${GITHUB_REF_NAME#v}-linux-amd64.tar.gz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: target/dist
@@ -98,10 +102,10 @@ jobs:
       contents: write
       id-token: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: dist
-      - uses: actions/attest-build-provenance@v2
+      - uses: actions/attest-build-provenance@v4
         with:
           subject-checksums: SHA256SUMS
       - name: Publish the files
