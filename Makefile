@@ -1,7 +1,7 @@
 # Two commands do all set-up themselves: `make demo` shows Pontoon at work, `make test` runs the tests.
 # Both need Debian 12, and root for network namespaces. Without root, `make test` skips what needs it.
 
-.PHONY: help demo check test test-full test-area test-all long-test dockerd-test mixed-test slow-links-test promise-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test histories compose-histories deploy-histories disk-histories site-events twin ageing soak vm vm-bench bench scale fuzz fix build
+.PHONY: help demo check test test-full test-area test-all long-test dockerd-test mixed-test slow-links-test upgrade-test fixtures dist static deb image arm64-test debian13-test kubernetes-test host-test migrate-test histories compose-histories deploy-histories disk-histories site-events twin ageing soak vm vm-bench bench scale fuzz fix build
 
 # Programs that scripts/setup has put there.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -16,7 +16,7 @@ endif
 
 ARCHITECTURE = $(shell dpkg --print-architecture)
 STATIC = target/static/$(ARCHITECTURE)/pontoon
-LAST_RELEASE := be25e5f
+LAST_RELEASE := c67d143
 AREAS := $(patsubst crates/pontoon/tests/%/main.rs,%,$(wildcard crates/pontoon/tests/*/main.rs))
 
 help:
@@ -25,8 +25,8 @@ help:
 	@echo "make test      the lints and the quick tests; writes nothing to the tree"
 	@echo "make test-full also the other end-to-end tests; FAILED=1 repeats what failed, and AREA=… runs some of:"
 	@echo "               lints crates vm $(AREAS)"
-	@echo "make promise-test  the last release's own tests and pages against this program, and a comparison of their flags, routes,"
-	@echo "               metrics and files. ALL=1 also runs tests that have not been edited since; AREA=…, FROM=<commit>, FAILED=1"
+	@echo "make upgrade-test  the last release's manual, flags, routes and metrics against this program, the stored data of"
+	@echo "               all releases, and upgrades of running clusters; ONLY=… runs the tests whose name contains that"
 	@echo "make test-all  the long tests that make test-full leaves out, with one table; PARTS=\"vm fuzz\" runs some of them"
 	@echo
 	@echo "make build     the optimised program, as target/release/pontoon"
@@ -55,8 +55,7 @@ help:
 	@echo "make ageing    a swarm lives through CYCLES=10000 crashes, jobs and redeploys, and nothing may grow"
 	@echo "make soak      random faults under steady traffic, MINUTES=60 in each mode (MODES=\"swarm anywhere mesh external_store flannel beside_docker\"); SEED repeats them"
 	@echo "make fuzz      every fuzz target for SECONDS=20; adds what reaches new code to fuzz/corpus"
-	@echo "make upgrade-test  upgrades running swarms, a mesh and a store cluster from the last release, or FROM=<commit>, host by host"
-	@echo "make fixtures FROM=<commit>      has a new release write the data roots that make test opens"
+	@echo "make fixtures  has the last release write the data roots that make test opens"
 	@echo "make bench     Pontoon, Docker and podman side by side in one lab, as ratios; services by the thousand; make scale (over two hours)"
 	@echo "make vm-bench  services and encrypted networks against the kernel's IPVS, ESP and WireGuard, as ratios (20 minutes)"
 	@echo "make scale     a host with 1,000 containers, a swarm with 100,000 endpoints, simulations of 10,000 nodes (three quarters of an hour)"
@@ -114,17 +113,14 @@ slow-links-test:
 	PONTOON_E2E_LINKS=slow cargo nextest run --locked --workspace --no-fail-fast --profile slow-links
 	@scripts/test-report target/nextest/slow-links/junit.xml
 
-promise-test:
-	@scripts/setup full
-	@scripts/promise-test $(if $(ALL),--all) $(if $(FAILED),--failed) '$(or $(FROM),$(LAST_RELEASE))' $(AREA)
-
+UPGRADE_TESTS := test(/^(docs::last_manual|interface|rolling_upgrade|keeps_docker::upgrade)::|_the_last_release_|^fixtures::.*_opens/)
 upgrade-test:
 	@scripts/setup full
-	scripts/with-release '$(or $(FROM),$(LAST_RELEASE))' 'rolling_upgrade|nodes_by_ssh|keeps_docker::upgrade'
+	scripts/with-release $(LAST_RELEASE) '$(UPGRADE_TESTS)$(ONLY:%= & test(%))'
 
 fixtures:
 	@scripts/setup full
-	scripts/with-release '$(FROM)' fixtures
+	scripts/with-release $(LAST_RELEASE) 'test(/^fixtures::write_/)'
 
 static:
 	@scripts/setup build

@@ -14,10 +14,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # Each push runs the areas of `make test-full`, `make promise-test`, and `make test` as a newcomer does.
+        # Each push runs the areas of `make test-full`, `make upgrade-test`, and `make test` as a newcomer does.
         area: >-
           ${{ fromJSON(github.event_name == 'schedule' && '["all"]' ||
-          '["quick", "promise", "lints", "crates", "vm", "clients", "engine", "failures", "histories", "host", "ingress",
+          '["quick", "upgrade", "lints", "crates", "vm", "clients", "engine", "failures", "histories", "host", "ingress",
           "mixed_swarm", "networks", "security", "stored_data", "swarm"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 360
@@ -33,7 +33,7 @@ jobs:
       - &checkout
         uses: actions/checkout@v7
         with:
-          # The upgrade tests build earlier releases.
+          # The upgrade tests build the last release.
           fetch-depth: 0
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
@@ -63,7 +63,7 @@ jobs:
         run: |
           case $PART in
           quick) make test ;;
-          promise) make promise-test ;;
+          upgrade) make upgrade-test ;;
           all) make test-all ;;
           *) make test-full "AREA=$PART" ;;
           esac
@@ -74,7 +74,6 @@ jobs:
           path: |
             target/test-logs
             target/test-all
-            target/releases/*/target/test-logs
 
   release:
     if: startsWith(github.ref, 'refs/tags/v')

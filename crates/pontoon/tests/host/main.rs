@@ -9,7 +9,6 @@ mod doctor;
 mod firewall;
 mod fresh_servers;
 mod install;
-mod installed_files;
 mod keeps_docker;
 mod machine;
 mod mesh_by_ssh;

@@ -6,7 +6,7 @@ use lab::{Host, Router};
 
 use crate::common::anywhere::switch_on;
 use crate::common::background::{Background, PingMonitor};
-use crate::common::promise::earlier_release;
+use crate::common::last_release;
 use crate::common::swarm::{create_overlay, run_overlay_pair, swarm_init, swarm_join};
 use crate::common::{
     Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_daemon, wait_until,
@@ -652,7 +652,7 @@ fn one_run_names_every_obstacle_and_asks_for_one_password() {
 
 #[test]
 #[ignore = "`make upgrade-test` runs it"]
-fn a_swarm_of_an_earlier_release_with_its_own_units_is_upgraded() {
+fn a_swarm_of_the_last_release_with_its_own_units_is_upgraded() {
     let lab = TestLab::without_daemons(&[2]);
     let admin = Admin::new(lab.outside());
     let [h1, h2] = lab.hosts();
@@ -660,7 +660,7 @@ fn a_swarm_of_an_earlier_release_with_its_own_units_is_upgraded() {
     let unit = "[Service]\nType=notify\nExecStart=/usr/local/bin/pontoon daemon --data-root /srv/data\nDelegate=yes\nKillMode=process\n";
     for machine in &machines {
         std::fs::copy(
-            earlier_release(),
+            last_release::program(),
             machine.root().join("usr/local/bin/pontoon"),
         )
         .unwrap();

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use lab::Host;
 use serde_json::Value;
 
-use crate::common::promise::Promise;
 use crate::common::{Shell as _, eventually_eq};
 
 /// Values that change by themselves, or with the program.
@@ -46,7 +45,7 @@ pub fn describe(hosts: &[Host]) -> BTreeSet<String> {
         let info = host.json("docker info -f '{{json .}}'");
         add("id", &info["ID"]);
         add("node", &info["Swarm"]["NodeID"]);
-        let mut kinds = vec!["container", "network", "volume", "image"];
+        let mut kinds = vec!["container", "network", "volume", "image", "plugin"];
         if info["Swarm"]["ControlAvailable"] == true {
             kinds.extend(["service", "node", "secret", "config"]);
             let tokens = "docker swarm join-token -q worker; docker swarm join-token -q manager";
@@ -101,8 +100,8 @@ pub fn flatten(path: &str, value: &Value, line: &mut impl FnMut(String)) {
     }
 }
 
-/// Returns the values of a release that have to stay.
-pub fn promise(release: &str, mut before: BTreeSet<String>, rebooted: bool) -> Promise {
+/// Waits until the hosts show every value again that a release has shown `before`.
+pub fn assert_nothing_lost(mut before: BTreeSet<String>, hosts: &[Host], rebooted: bool) {
     let at_boot = if rebooted { CHANGING_AT_BOOT } else { &[] };
     // Which manager leads is not stored.
     let changing = [CHANGING, at_boot, &[".ManagerStatus.Leader"]].concat();
@@ -112,25 +111,24 @@ pub fn promise(release: &str, mut before: BTreeSet<String>, rebooted: bool) -> P
     before.retain(|line| {
         !line.contains("container /site.") || !secrets.iter().any(|part| line.contains(part))
     });
+    let before = BTreeSet::from_iter(before.into_iter().map(move_pin));
     assert!(before.len() > 100, "{before:?}");
-    Promise::new(release, "stored data", before)
-}
 
-/// Waits until the hosts show every promised value again.
-pub fn assert_nothing_lost(promise: &Promise, hosts: &[Host]) {
-    eventually_eq(45, Vec::new(), || promise.breaks(&describe(hosts)));
+    eventually_eq(45, Vec::new(), || {
+        Vec::from_iter(before.difference(&describe(hosts)).cloned())
+    });
     for line in describe(hosts) {
         let is_secret = line.contains(" container ") && line.contains("/run/secrets/");
         assert!(!is_secret, "{line}");
     }
-    // Release 0.4.0 has shown a pinned image in a label.
-    for line in &promise.lines {
-        if let Some((owner, pin)) =
-            line.split_once(".Spec.TaskTemplate.ContainerSpec.Labels.pontoon.image = ")
-        {
-            let service = owner.rsplit(' ').next().unwrap();
-            let inspect = format!("docker inspect -f '{{{{.PinnedImage}}}}' {service}");
-            assert_eq!(pin.split(' ').nth(1), Some(&*hosts[0].ok(&inspect)));
-        }
-    }
+}
+
+/// Turns the label in which 0.4.0 has shown a pinned image into the field that shows it now.
+fn move_pin(line: String) -> String {
+    let label = ".Spec.TaskTemplate.ContainerSpec.Labels.pontoon.image = ";
+    let Some((service, pin)) = line.split_once(label) else {
+        return line;
+    };
+    let id = pin.split(' ').nth(1).unwrap();
+    format!("{service}.PinnedImage = \"{id}\"")
 }

@@ -1,14 +1,13 @@
 //! Data roots that the releases wrote, opened by this version.
 //!
 //! `fixtures/RELEASE/SHARING.tar.gz` has the data root of each host, the keys of etcd, and what the
-//! release showed of its objects. `make fixtures FROM=RELEASE` writes them, once for each release.
+//! release showed of its objects. `make fixtures` writes them, once for each release.
 
 use std::path::{Path, PathBuf};
 
 use crate::common::mesh::host_states;
-use crate::common::promise::{earlier_release, release};
-use crate::common::{Shell as _, binary, eventually_eq, wait_until};
-use crate::description::{assert_nothing_lost, describe, flatten, promise};
+use crate::common::{Shell as _, binary, eventually_eq, last_release, wait_until};
+use crate::description::{assert_nothing_lost, describe, flatten};
 use crate::site::{Sharing, Site};
 
 const TAR: &str = "tar --xattrs --xattrs-include=* --numeric-owner --sparse";
@@ -41,11 +40,8 @@ fn opens(release: &str, sharing: Sharing) {
     let site = unpack(release, sharing);
     site.on_both(site.starter(&binary()));
     let before = std::fs::read_to_string(lab_dir(&site).join("objects.txt")).unwrap();
-    let before = promise(release, before.lines().map(str::to_owned).collect(), true);
-    if sharing == Sharing::Swarm {
-        before.assert_entries_apply();
-    }
-    assert_nothing_lost(&before, &site.hosts);
+    let before = before.lines().map(str::to_owned).collect();
+    assert_nothing_lost(before, &site.hosts, true);
     site.assert_works();
     site.lab.assert_clean();
 }
@@ -145,11 +141,40 @@ fn cluster_store_of_be25e5f_opens() {
     opens("be25e5f", Sharing::ClusterStore);
 }
 
+#[lab::test(quick)]
+fn swarm_of_c67d143_opens() {
+    opens("c67d143", Sharing::Swarm);
+}
+
+#[lab::test(quick)]
+fn anywhere_of_c67d143_opens() {
+    opens("c67d143", Sharing::Anywhere);
+}
+
+#[lab::test(quick)]
+fn swarm_store_of_c67d143_opens() {
+    opens("c67d143", Sharing::SwarmStore);
+}
+
+#[lab::test(quick)]
+fn mesh_of_c67d143_opens() {
+    opens("c67d143", Sharing::Mesh);
+}
+
+#[lab::test(quick)]
+fn cluster_store_of_c67d143_opens() {
+    opens("c67d143", Sharing::ClusterStore);
+}
+
 #[lab::test(full)]
 fn an_upgrade_shows_a_hosts_flows_to_the_mesh_only_if_its_release_did() {
     const REFUSED: &str = "needs --manager-access=true";
     const ANSWERED: &str = r#""Silent":[]"#;
-    for (release, by_default) in [("e4f13a2", REFUSED), ("be25e5f", ANSWERED)] {
+    for (release, by_default) in [
+        ("e4f13a2", REFUSED),
+        ("be25e5f", ANSWERED),
+        ("c67d143", ANSWERED),
+    ] {
         let mut site = unpack(release, Sharing::Mesh);
         let [h1, h2] = site.hosts.clone();
         let ask = format!(
@@ -190,7 +215,7 @@ fn migration_journal_of_e4f13a2_opens() {
 
 fn write(sharing: Sharing) {
     let site = Site::new(sharing);
-    site.on_both(site.starter(&earlier_release()));
+    site.on_both(site.starter(&last_release::program()));
     site.fill();
     let dir = lab_dir(&site);
     let objects: Vec<_> = describe(&site.hosts).into_iter().collect();
@@ -208,7 +233,7 @@ fn write(sharing: Sharing) {
         ));
         files += " etcd.json";
     }
-    let archive = archive(&release(), sharing);
+    let archive = archive(&last_release::commit(), sharing);
     std::fs::create_dir_all(archive.parent().unwrap()).unwrap();
     site.hosts[0].ok(&format!(
         "{TAR} -C {} -czf {} {files}",

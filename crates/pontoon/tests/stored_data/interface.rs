@@ -1,117 +1,93 @@
-//! No flag, JSON key or metric of an earlier release vanishes or changes its type.
-//! `make promise-test` runs these tests.
+//! No flag, JSON key or metric that the last release has documented vanishes or changes its type, unless the changelog says so.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use lab::Host;
 use regex::Regex;
 use serde_json::Value;
 
-use crate::common::promise::{Promise, earlier_release, release, release_tree};
 use crate::common::registry::{Options, Registry};
 use crate::common::swarm::{CREATE_SERVICE, wait_for_replicas};
-use crate::common::{Shell as _, binary, lasting_faults};
+use crate::common::{Shell as _, binary, last_release, lasting_faults};
 use crate::site::{BUSYBOX, SERVER, Sharing, Site, fetches};
 
 type Lines = BTreeSet<String>;
 
 /// The GET routes that no client in the lab's swarm can use. Any other has to answer.
-const UNANSWERED: [&str; 5] = [
+const UNANSWERED: [&str; 4] = [
     "/containers/{id}/attach/ws",
     "/images/search",
     "/plugins/{*name}",
     "/pontoon/inventory",
-    "/pontoon/mesh",
 ];
 
+/// Lists the lines of the last release that are gone, and that the changelog does not name.
+fn breaks(before: &Lines, now: &Lines) -> Vec<String> {
+    let gone = before.difference(now);
+    let unannounced = gone.filter(|line| !last_release::is_announced(line));
+    unannounced.map(|line| format!("missing: {line}")).collect()
+}
+
 #[test]
-#[ignore = "`make promise-test` runs it"]
+fn only_the_removed_names_of_newer_releases_count_as_announced() {
+    let table =
+        |name| format!("| Removed | Gain |\n|---|---|\n| `{name}` and `b` | `c` |\n\n| `d` |\n");
+    let changelog = format!("## 0.7.0\n{}## 0.6.0 (abc)\n{}", table("a"), table("old"));
+    assert_eq!(last_release::broken_names(&changelog, "abc"), ["a", "b"]);
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
 fn flags() {
-    let of = |program: &Path, tree: &Path| {
-        let mut lines = Lines::new();
-        add_flags(program, &[], &mut lines);
-        add_settings(tree, &mut lines);
-        lines
-    };
-    let before = of(&earlier_release(), &release_tree());
+    let before = flags_of(&last_release::read("docs/reference.md"));
     assert!(before.len() > 300, "{before:#?}");
-    let tree = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    Promise::new(&release(), "flags", before).assert_kept(&of(&binary(), &tree));
+    let now = flags_of(include_str!("../../../../docs/reference.md"));
+    assert_eq!(breaks(&before, &now), [""; 0]);
 }
 
-/// Adds a command's flags with their values and variables, and then those of its subcommands.
-fn add_flags(program: &Path, command: &[&str], lines: &mut Lines) {
-    let mut help = Command::new(program);
-    // No line may break inside a note.
-    let help = help.args(command).arg("-h").env("COLUMNS", "1000").output();
-    let help = String::from_utf8(help.unwrap().stdout).unwrap();
-    let name = format!("pontoon {}", command.join(" "));
-    let flag = Regex::new(r"^ {2,6}(?:(-\w)(?:, )?)?(--[\w-]+)?( <| \[|\[=)?").unwrap();
-    let note = Regex::new(r"\[(?:possible values|aliases|alias|env): ([^]=]*)").unwrap();
-    let mut section = "";
-    let mut subject = name.clone();
-    for line in help.lines() {
-        let first_word = line.split_whitespace().next().unwrap_or_default();
-        let is_item = line.starts_with("  ") && !line.starts_with("       ");
-        if !line.starts_with(' ') {
-            section = line;
-        } else if is_item && first_word.starts_with('-') {
-            let found = flag.captures(line).unwrap();
-            let value = found.get(3).map_or("without a value", |_| "with a value");
-            for spelling in found.get(1).into_iter().chain(found.get(2)) {
-                subject = format!("{name} {}", spelling.as_str());
-                lines.insert(format!("{subject} {value}"));
-            }
-        } else if is_item && section.ends_with("ommands:") && first_word != "help" {
-            subject = format!("{name} {first_word}");
-            lines.insert(subject.clone());
-            add_flags(program, &[command, &[first_word]].concat(), lines);
-        }
-        for found in note.captures_iter(line) {
-            let words = found[1].split(", ");
-            lines.extend(words.map(|word| format!("{subject} takes {word}")));
-        }
-    }
-}
-
-/// Adds the keys of `daemon.json`, the labels and the flags that `--help` hides. A test keeps the page true.
-fn add_settings(tree: &Path, lines: &mut Lines) {
-    let page = std::fs::read_to_string(tree.join("docs/reference.md")).unwrap();
+/// Returns the commands with their flags and variables, the keys of `daemon.json`, and the labels. The page is generated from the program.
+fn flags_of(reference: &str) -> Lines {
     let name = Regex::new(r"`([^`]+)`").unwrap();
-    let mut is_daemons = false;
-    for line in page.lines() {
-        if line.starts_with("## ") || line.starts_with("### ") {
-            is_daemons = ["### pontoon daemon", "## Options and labels"].contains(&line);
+    let variable = Regex::new(r"\[env: \w+").unwrap();
+    let mut lines = Lines::new();
+    let mut section = "";
+    for line in reference.lines() {
+        if let Some(heading) = line.strip_prefix("## ").or(line.strip_prefix("### ")) {
+            section = heading;
+            lines.insert(heading.to_owned());
         }
-        if !is_daemons || !line.starts_with("| `") || line.contains("` | error |") {
+        if !line.starts_with("| `") || line.contains("` | error |") {
             continue;
         }
-        for cell in line.split(" | ").take(2) {
+        let columns = if section == "pontoon daemon" { 2 } else { 1 };
+        for cell in line.split(" | ").take(columns) {
             let names = name.captures_iter(cell);
-            lines.extend(names.map(|found| format!("setting {}", &found[1])));
+            lines.extend(names.map(|found| format!("{section} {}", &found[1])));
         }
+        let variables = variable.find_iter(line);
+        lines.extend(variables.map(|found| format!("{section} {}]", found.as_str())));
     }
+    lines
 }
 
 #[test]
-#[ignore = "`make promise-test` runs it"]
+#[ignore = "`make upgrade-test` runs it"]
 fn routes_and_metrics_of_a_swarm() {
     compare(Sharing::Swarm);
 }
 
 #[test]
-#[ignore = "`make promise-test` runs it"]
+#[ignore = "`make upgrade-test` runs it"]
 fn routes_and_metrics_with_anywhere() {
     compare(Sharing::Anywhere);
 }
 
 #[test]
-#[ignore = "`make promise-test` runs it"]
+#[ignore = "`make upgrade-test` runs it"]
 fn routes_and_metrics_of_a_mesh() {
     compare(Sharing::Mesh);
 }
@@ -119,35 +95,34 @@ fn routes_and_metrics_of_a_mesh() {
 /// Each program gets a site of its own, so that the new one cannot pass on what the old one has stored.
 fn compare(sharing: Sharing) {
     let routes = routes_of_release();
-    let (old, _registry) = populated(sharing, &earlier_release());
+    let (old, _registry) = populated(sharing, &last_release::program());
     let (shapes, unanswered) = answers(&old, &routes);
-    let promised_routes = Promise::new(&release(), "routes", shapes);
-    let promised_metrics = Promise::new(&release(), "metrics", metrics(&old));
+    let old_metrics = documented_metrics(&old);
     if sharing == Sharing::Swarm {
         let is_expected = |route: &&String| UNANSWERED.contains(&route.as_str());
         let unexpected = Vec::from_iter(unanswered.iter().filter(|route| !is_expected(route)));
         assert!(unexpected.is_empty(), "give parameters to {unexpected:?}");
-        promised_routes.assert_entries_apply();
-        promised_metrics.assert_entries_apply();
     }
     drop(old);
 
     let (new, registry) = populated(sharing, &binary());
-    let breaks = lasting_faults(|| {
-        let mut breaks = promised_routes.breaks(&answers(&new, &routes).0);
-        breaks.extend(promised_metrics.breaks(&metrics(&new)));
-        Ok(breaks)
+    let faults = lasting_faults(|| {
+        let mut faults = breaks(&shapes, &answers(&new, &routes).0);
+        faults.extend(breaks(&old_metrics, &documented_metrics(&new)));
+        Ok(faults)
     });
-    assert!(breaks.is_empty(), "{}", breaks.join("\n"));
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
     drop(registry);
     new.lab.assert_clean();
 }
 
-/// Reads the routes from the release's source, so that none is forgotten.
+/// Reads the routes from the release's source, so that none is forgotten. Of Pontoon's own, only the documented ones count.
 fn routes_of_release() -> Lines {
     let route = Regex::new(r#"\.route\(\s*"([^"]+)""#).unwrap();
     let mut routes = Lines::new();
-    for file in std::fs::read_dir(release_tree().join("crates/engine-api/src/routes")).unwrap() {
+    for file in
+        std::fs::read_dir(last_release::tree().join("crates/engine-api/src/routes")).unwrap()
+    {
         let source = std::fs::read_to_string(file.unwrap().path()).unwrap();
         routes.extend(
             route
@@ -155,6 +130,8 @@ fn routes_of_release() -> Lines {
                 .map(|found| found[1].to_owned()),
         );
     }
+    let manual = last_release::manual();
+    routes.retain(|route| !route.starts_with("/pontoon/") || manual.contains(route));
     assert!(routes.len() > 80, "{routes:#?}");
     routes
 }
@@ -185,8 +162,7 @@ fn populated(sharing: Sharing, program: &Path) -> (Site, Registry) {
         h1.ok("docker service update -d --label-add updated=yes limited");
         wait_for_replicas(60, h1, "limited", "1/1");
     }
-    // Only the later releases have this command.
-    h1.sh(&format!("{} network expose app", program.display()));
+    h1.ok(&format!("{} network expose app", program.display()));
     fetches(h2, "on-h2", "guarded");
     fetches(h1, "on-h1", "on-h2");
     (site, registry)
@@ -257,7 +233,6 @@ fn targets(client: &Host, route: &str, registry: &str) -> Vec<String> {
         "archive" => "path=/www",
         "get" => "names=pages",
         "search" => &format!("term={registry}/pages"),
-        "explain" => "from=on-h1&to=on-h2&port=80",
         _ => "",
     };
     let Some((before, rest)) = route.split_once('{') else {
@@ -346,8 +321,8 @@ fn add_shape(path: &str, value: &Value, lines: &mut Lines) {
     lines.insert(format!("{path} is {kind}"));
 }
 
-/// Returns each metric's type, and the names of its labels.
-fn metrics(site: &Site) -> Lines {
+/// Returns the type and the names of the labels of each metric that the last release's manual has.
+fn documented_metrics(site: &Site) -> Lines {
     let label = Regex::new(r#"[{,](\w+)=""#).unwrap();
     let mut lines = Lines::new();
     for host in &site.hosts {
@@ -360,6 +335,8 @@ fn metrics(site: &Site) -> Lines {
             }
         }
     }
+    let manual = last_release::manual();
+    lines.retain(|line| manual.contains(line.split(' ').nth(1).unwrap()));
     assert!(lines.len() > 30, "{lines:#?}");
     lines
 }

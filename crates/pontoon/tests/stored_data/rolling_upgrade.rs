@@ -1,5 +1,5 @@
-//! Replaces the program of an earlier release by this one, host by host, under running containers.
-//! `make upgrade-test FROM=RELEASE` runs these tests.
+//! Replaces the program of the last release by this one, host by host, under running containers.
+//! `make upgrade-test` runs these tests.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,13 +12,14 @@ use crate::common::container::{address, can_ping, run};
 use crate::common::etcd::Etcd;
 use crate::common::flannel::Agent;
 use crate::common::mesh::{PASSWORD, host_states, mesh_flags, mesh_hosts};
-use crate::common::promise::{earlier_release, release};
 use crate::common::registry::{Options, Registry};
 use crate::common::swarm::{
     CREATE_SERVICE, swarm_init, swarm_join, swarm_join_as, task_on, wait_for_replicas,
 };
-use crate::common::{Shell as _, TestLab, binary, eventually_eq, share_busybox, wait_until};
-use crate::description::{assert_nothing_lost, describe, promise};
+use crate::common::{
+    Shell as _, TestLab, binary, eventually_eq, last_release, share_busybox, wait_until,
+};
+use crate::description::{assert_nothing_lost, describe};
 use crate::site::{Sharing, Site, fetches};
 
 /// Replaces the host's program as a package does.
@@ -33,7 +34,7 @@ fn install(host: &Host, program: &Path) {
 fn upgrade(sharing: Sharing, order: [usize; 2]) -> Site {
     let site = Site::new(sharing);
     for host in &site.hosts {
-        install(host, &earlier_release());
+        install(host, &last_release::program());
         site.starter(&host.dir().join("pontoon"))(host);
     }
     site.fill();
@@ -43,7 +44,7 @@ fn upgrade(sharing: Sharing, order: [usize; 2]) -> Site {
         fetches(h2, "on-h2", "on-h1");
     };
     names_resolve();
-    let before = promise(&release(), describe(&site.hosts), false);
+    let before = describe(&site.hosts);
     let pings = PingMonitor::start(h2, "on-h2", &address(h1, "on-h1", "app"));
     for host in order.map(|index| &site.hosts[index]) {
         install(host, &binary());
@@ -59,7 +60,7 @@ fn upgrade(sharing: Sharing, order: [usize; 2]) -> Site {
         wait_until(60, "pings are answered", || pings.answers() > enough);
     }
     assert_eq!(pings.lost(), Vec::<String>::new());
-    assert_nothing_lost(&before, &site.hosts);
+    assert_nothing_lost(before, &site.hosts, false);
     site.assert_works();
     site
 }
@@ -176,7 +177,7 @@ fn upgrade_relayed_mesh(order: [usize; 3]) {
     }
     let hosts @ [h1, h2, h3] = &lab.hosts();
     for host in hosts {
-        install(host, &earlier_release());
+        install(host, &last_release::program());
         let [mesh, password] = mesh_flags(host, h1, PASSWORD);
         host.spawn_pontoon(&host.dir().join("pontoon"), &[&mesh, &password])
             .unwrap();
@@ -199,12 +200,6 @@ fn upgrade_relayed_mesh(order: [usize; 3]) {
         host.restart_daemon().unwrap();
         ping_on();
     }
-    wait_until(90, "the older keys are gone", || {
-        hosts
-            .iter()
-            .all(|host| !host.dir().join("exec/mesh-keys.json").exists())
-    });
-    ping_on();
     assert_eq!(pings.lost(), Vec::<String>::new());
     lab.assert_clean();
 }
@@ -225,11 +220,11 @@ fn flannel_with_another_prefix() {
         let config = json!({"Network": "10.5.0.0/16", "Backend": {"Type": backend}});
         etcd.ctl(&format!("put /atomic.io/network/config '{config}'"));
         let flags = "--ip-masq --etcd-prefix=/atomic.io/network";
-        let mut agents =
-            [&h1, &h2].map(|host| Agent::start_program(earlier_release(), host, &etcd, flags));
+        let mut agents = [&h1, &h2]
+            .map(|host| Agent::start_program(last_release::program(), host, &etcd, flags));
         let [from, to] = agents.each_ref().map(Agent::take_address);
         let can_ping = || h1.sh(&format!("ping -c1 -W1 -I {from} {to}")).status == 0;
-        wait_until(20, "the earlier release routes", can_ping);
+        wait_until(20, "the last release routes", can_ping);
 
         let never_upgraded = Agent::start(&fresh, &etcd, flags);
         let objects = |host: &Host| {
@@ -255,7 +250,7 @@ fn flannel_with_another_prefix() {
 fn a_container_keeps_the_route_into_its_vpn() {
     let lab = TestLab::without_daemons(&[1]);
     let [host] = lab.hosts();
-    install(&host, &earlier_release());
+    install(&host, &last_release::program());
     host.spawn_pontoon(&host.dir().join("pontoon"), &[])
         .unwrap();
     host.import_busybox().unwrap();
@@ -280,15 +275,9 @@ fn databases_keep_their_nodes_whichever_release_leads() {
     let hosts = lab.hosts();
     let [h1, h2, h3] = &hosts;
     for host in &hosts {
-        install(host, &earlier_release());
+        install(host, &last_release::program());
         host.spawn_pontoon(&host.dir().join("pontoon"), &[])
             .unwrap();
-    }
-    if !h1
-        .ok(&format!("{} swarm --help", earlier_release().display()))
-        .contains("stay-with-volumes")
-    {
-        return;
     }
     share_busybox(&hosts);
     swarm_init(h1);

@@ -31,6 +31,9 @@ pub enum Sharing {
 pub const BUSYBOX: &str = "--mount type=bind,src=/bin/busybox,dst=/bin/busybox,readonly";
 pub const SERVER: &str = "pages busybox httpd -f -h /www";
 
+const PLUGIN: &str = r#"{"entrypoint": ["/serve"], "env": [{"name": "MODE", "settable": ["value"]}],
+    "interface": {"socket": "disks.sock", "types": ["docker.volumedriver/1.0"]}}"#;
+
 pub struct Site {
     pub lab: TestLab,
     pub hosts: [Host; 2],
@@ -139,15 +142,8 @@ impl Site {
              docker node update --label-add zone=east h2",
         );
         // Some objects are then in a snapshot, and the others in the log.
-        // Release a3e5faf takes one after 2,000 changes.
-        let rounds = if self.sharing == Sharing::Swarm {
-            21
-        } else {
-            2
-        };
-        for _ in 0..rounds {
-            churn(h1);
-        }
+        churn(h1);
+        churn(h1);
         h1.ok(&format!(
             "echo colour=blue | docker config create settings - && \
              docker network create -d overlay --label com.docker.stack.namespace=shop shop_default && \
@@ -156,8 +152,6 @@ impl Site {
              {CREATE_SERVICE} --name shop_api --label com.docker.stack.namespace=shop --restart-delay 0s \
                --network name=shop_default,alias=api --constraint node.labels.zone==east {BUSYBOX} {SERVER}"
         ));
-        // Only release a3e5faf accepts it.
-        h1.sh("echo colour=red | docker config create SETTINGS -");
         wait_for_replicas(60, h1, "site", "2/2");
         wait_for_replicas(60, h1, "shop_api", "1/1");
     }
@@ -206,6 +200,10 @@ fn fill_host(host: &Host) {
         "docker network create --internal back",
         "docker volume create --label keep=yes data",
         "docker tag pages team/tool:1.0",
+        &format!(
+            "mkdir -p {0}/rootfs && echo '{PLUGIN}' >{0}/config.json && docker plugin create disks {0} && docker plugin set disks MODE=fast",
+            host.dir().join("plugin").display()
+        ),
         &format!(
             "{run} -d --name web --restart always --network front --ip 172.28.1.10 --network-alias www -p 8080:80 -v data:/data --label app=web -m 64m {SERVER}"
         ),

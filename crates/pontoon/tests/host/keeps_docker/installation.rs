@@ -6,7 +6,7 @@ use super::{answer, assert_clean, assert_refused, boot, clients, lab, server};
 use crate::common::background::Background;
 use crate::common::container::import_servers;
 use crate::common::markdown::{self, Part};
-use crate::common::{Shell as _, eventually_eq, wait_until};
+use crate::common::{Shell as _, eventually_eq, last_release, wait_until};
 use crate::machine::Machine;
 
 /// The files, links, rules and processes that have to be the same afterwards.
@@ -32,6 +32,16 @@ fn assert_same(before: &[String], machine: &Machine) {
 
 #[lab::test(full, busy)]
 fn the_page_leads_to_a_database_behind_nat_and_back_to_plain_docker() {
+    follow_page(include_str!("../../../../../docs/beside-docker.md"));
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
+fn the_page_of_the_last_release_still_works() {
+    follow_page(&last_release::read("docs/beside-docker.md"));
+}
+
+fn follow_page(page: &str) {
     if let Some(reason) = lab::missing_client("cli", "traefik") {
         lab::skip(&reason);
         return;
@@ -57,7 +67,7 @@ fn the_page_leads_to_a_database_behind_nat_and_back_to_plain_docker() {
         machine.ok(&server("old", ""));
         state(machine)
     });
-    for part in markdown::parse(include_str!("../../../../../docs/beside-docker.md")).unwrap() {
+    for part in markdown::parse(page).unwrap() {
         if let Part::File { path, text } = &part {
             for machine in &machines {
                 std::fs::write(machine.root().join("root").join(path), text).unwrap();

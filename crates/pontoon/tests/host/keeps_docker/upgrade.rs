@@ -1,19 +1,16 @@
 //! Hosts of the last release get this program and its units.
 
 use super::{address, answer, assert_clean, assert_refused, boot, lab, pings, server};
-use crate::common::promise::{earlier_release, release_tree};
+use crate::common::last_release;
 use crate::common::{Shell as _, eventually_eq};
 
 #[test]
 #[ignore = "`make upgrade-test` runs it"]
 fn hosts_are_upgraded_one_by_one_and_a_failed_upgrade_is_undone() {
-    if !release_tree().join("crates/beside-docker").exists() {
-        return lab::skip("that release does not run beside Docker");
-    }
     let Some(lab) = lab(2) else { return };
     let [h1, h2] = lab.hosts();
     let [m1, m2] = boot([&h1, &h2]);
-    std::fs::copy(earlier_release(), m1.root().join("old")).unwrap();
+    std::fs::copy(last_release::program(), m1.root().join("old")).unwrap();
     m1.ok(&format!(
         "/old mesh add {} {} && /old network create net",
         h1.addr, h2.addr

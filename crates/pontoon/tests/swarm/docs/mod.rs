@@ -20,6 +20,7 @@ use crate::common::{
 };
 use lab::{Host, Router};
 
+mod last_manual;
 mod machine;
 mod site_events;
 
@@ -162,34 +163,41 @@ fn run_pages(paths: &[&'static str]) {
     }
     let mut reader = Reader::default();
     for path in paths {
-        reader.read(path);
+        reader.read(path, &parse(path));
     }
     reader.end_lab();
 }
 
-/// Commands and daemons use files at fixed places, which belong to the machine. So the test runs itself again in a mount namespace
-/// where these are empty. Returns whether this is the second run.
+/// Has a value in the run of a test that [`run_in_mount_namespace`] has started.
+const SECOND_RUN: &str = "PONTOON_DOCS";
+
+/// Returns whether this is the test's second run. The first one only waits for it.
 fn enter_mount_namespace() -> bool {
-    const MARK: &str = "PONTOON_DOCS";
-    if std::env::var_os(MARK).is_some() {
+    if std::env::var_os(SECOND_RUN).is_some() {
         return true;
     }
+    assert!(run_in_mount_namespace("1"), "see above");
+    false
+}
+
+/// Commands and daemons use files at fixed places, which belong to the machine. So the test runs itself again in a mount namespace
+/// where these are empty. Returns whether it has passed there.
+fn run_in_mount_namespace(value: &str) -> bool {
     let prepare = "for dir in /etc/docker /etc/pontoon /etc/cdi /run/docker /var/backups; do mkdir -p $dir && mount -t tmpfs tmpfs $dir; done && exec \"$0\" \"$@\"";
     let status = std::process::Command::new("unshare")
         .args(["--mount", "sh", "-ec", prepare])
         .arg(std::env::current_exe().unwrap())
         .args(std::env::args_os().skip(1))
-        .env(MARK, "1")
+        .env(SECOND_RUN, value)
         .status();
-    assert!(status.unwrap().success(), "see above");
-    false
+    status.unwrap().success()
 }
 
 /// Follows the instructions of pages, one after the other.
 #[derive(Default)]
 struct Reader {
     /// The current page.
-    path: &'static str,
+    path: String,
     lab: Option<TestLab>,
     /// The lab's arguments, without `swarm`.
     hosts: String,
@@ -201,9 +209,9 @@ struct Reader {
 }
 
 impl Reader {
-    fn read(&mut self, path: &'static str) {
-        self.path = path;
-        for (index, part) in parse(path).iter().enumerate() {
+    fn read(&mut self, path: &str, parts: &[Part]) {
+        path.clone_into(&mut self.path);
+        for (index, part) in parts.iter().enumerate() {
             match part {
                 Part::Lab(arguments) => self.prepare_lab(arguments, index == 0),
                 Part::File { path, text } => self.write_file(path, text),

@@ -91,7 +91,7 @@ fn set_up() -> TestLab {
     swarm_init(&hosts[0]);
     swarm_join_all(&hosts[1..], &hosts[0]);
     let mut reader = Reader {
-        path: PAGE,
+        path: PAGE.into(),
         lab: Some(lab),
         ..Reader::default()
     };
