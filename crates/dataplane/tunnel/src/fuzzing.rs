@@ -8,12 +8,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use crate::config::{self, Config, Status};
+use crate::config::{self, Association, Config, Status, SwarmKey};
 use crate::framing::Framing;
 use crate::gro::Merger;
 use crate::offload::{HEADER, Offload};
 use crate::pump::HEADROOM;
 use crate::wire::{Endpoint, Io, Outgoing, Wire};
+
+/// Returns the key for packets from one host of an overlay network to another.
+pub fn association(key: &SwarmKey, from: Ipv4Addr, to: Ipv4Addr) -> Association {
+    key.association(from, to)
+}
 
 /// Keeps datagrams instead of sending them.
 #[derive(Default)]
@@ -80,6 +85,11 @@ impl Tunnel {
     /// Encrypts any bytes as a message to another node of a swarm.
     pub fn seal_message(&self, to: Ipv4Addr, message: &[u8]) -> Option<Vec<u8>> {
         self.framing.swarm()?.seal_message(to, message)
+    }
+
+    /// Encrypts any bytes as data for another node of a swarm or mesh.
+    pub fn seal_data(&self, to: Ipv4Addr, data: &[u8], next_header: u8) -> Option<Vec<u8>> {
+        self.framing.swarm()?.seal_data(to, data, next_header)
     }
 
     pub fn status(&self) -> Status {

@@ -5,14 +5,14 @@
 //! a packet of the device.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::time::Duration;
 
-use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
-use tunnel::fuzzing::Tunnel;
-use tunnel::{
-    Association, Framing, HostKey, KeyKind, Mesh, PairKey, Peer, Plain, Swarm, SwarmPeer,
-};
+use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use tunnel::fuzzing::{Tunnel, association};
+use tunnel::{Association, Framing, HostKey, Mesh, Overlay, Plain, Swarm, SwarmKey, SwarmPeer};
 
+const PORT: u16 = 6783;
 const VXLAN_PORT: u16 = 6784;
 const OWN: Ipv4Addr = Ipv4Addr::new(240, 67, 0, 1);
 const OTHER: Ipv4Addr = Ipv4Addr::new(240, 67, 0, 2);
@@ -36,7 +36,7 @@ fn seal(association: &Association, number: u64, contents: &[u8]) -> Vec<u8> {
     let mut nonce = [0; 12];
     nonce[..4].copy_from_slice(&association.salt);
     nonce[4..].copy_from_slice(&number.to_be_bytes());
-    let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &association.key).unwrap());
+    let key = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &association.key).unwrap());
     let nonce = Nonce::assume_unique_for_key(nonce);
     let tag = key.seal_in_place_separate_tag(nonce, Aad::from(&packet), &mut text);
     packet.extend(number.to_be_bytes());
@@ -45,25 +45,21 @@ fn seal(association: &Association, number: u64, contents: &[u8]) -> Vec<u8> {
     packet
 }
 
-/// A host of a mesh, and another one that answers its first ping.
-pub fn mesh(data: &[u8]) {
-    let from = SocketAddr::from(([192, 0, 2, 2], 6783));
-    let keys = Association::in_mesh(OTHER, OWN, [7; 36]);
+/// A host of an encrypted overlay network, and another one that answers its first ping.
+pub fn overlay(data: &[u8]) {
+    let from = SocketAddr::from((OTHER, PORT));
+    let keys = [1, 2, 3].map(|tag| SwarmKey {
+        tag,
+        secret: vec![tag as u8; 16],
+    });
+    let incoming = keys.each_ref().map(|key| association(key, OTHER, OWN));
     let dir = tempfile::tempdir().unwrap();
-    let config = Framing::Mesh(Mesh {
-        hosts: Swarm::alone(OWN, [1; 32].into(), dir.path().join("counter"), 6783),
-        password: Default::default(),
-        older: vec![Peer {
-            address: OTHER,
-            keys: [
-                (KeyKind::Shared, 7),
-                (KeyKind::Session, 9),
-                (KeyKind::Session, 11),
-            ]
-            .map(|(kind, n)| PairKey::new(kind, [OWN, OTHER], [[n + 1; 36], [n; 36]]))
-            .into(),
-            endpoints: [from].into(),
-        }],
+    let config = Framing::Overlay(Overlay {
+        address: OWN,
+        counter: dir.path().join("counter"),
+        keys: keys.into(),
+        hosts: [OWN, OTHER].into(),
+        port: PORT,
     });
     let mut tunnel = Tunnel::new(config, VXLAN_PORT).unwrap();
     tunnel.poll(Duration::ZERO);
@@ -71,39 +67,44 @@ pub fn mesh(data: &[u8]) {
     // Type, number of the ping, address, port, padding, and no next header.
     let answer = [&[2], &ping[8..HEADER], &[0; 18], &[0, 59]].concat();
     let mut number = 1 << 40;
-    tunnel.receive(&[seal(&keys, number, &answer)], from);
-    assert_eq!(tunnel.status().older[0].endpoint, Some(from));
+    tunnel.receive(&[seal(&incoming[0], number, &answer)], from);
+    assert_eq!(tunnel.status().peers[0].endpoint, Some(from));
 
     let mut datagrams = Vec::new();
-    for (kind, bytes) in inputs(data) {
+    for ((kind, bytes), key) in inputs(data).zip(incoming.iter().cycle()) {
         match kind {
             0 => datagrams.push(bytes.to_vec()),
             1 => {
                 number += 1;
-                datagrams.push(seal(&keys, number, bytes));
+                datagrams.push(seal(key, number, bytes));
             }
             _ => tunnel.send(bytes),
         }
     }
-    for packet in tunnel.receive(&datagrams, from) {
-        // The only host that has the keys.
-        let source = packet.get(12..16);
-        assert_eq!(source, Some(&OTHER.octets()[..]));
-    }
+    assert_come_from(&tunnel.receive(&datagrams, from), OTHER);
     tunnel.poll(Duration::ZERO);
 }
 
-/// Two nodes of a swarm that have a session. Type 1 is a message between their tunnels.
-pub fn swarm(data: &[u8]) {
-    let dir = tempfile::tempdir().unwrap();
+/// Checks that packets for the device have the source of the only host that has the keys.
+fn assert_come_from(packets: &[Vec<u8>], host: Ipv4Addr) {
+    for packet in packets {
+        assert_eq!(packet.get(12..16), Some(&host.octets()[..]));
+    }
+}
+
+fn endpoint(node: Ipv4Addr) -> SocketAddr {
+    SocketAddr::from(([192, 0, 2, node.octets()[3]], PORT))
+}
+
+/// Returns the tunnels of [`OWN`] and [`OTHER`], once they have a session.
+fn connect(dir: &Path, framing: fn(Swarm) -> Framing) -> [Tunnel; 2] {
     let key = |node: Ipv4Addr| HostKey::from([node.octets()[3]; 32]);
-    let endpoint = |node: Ipv4Addr| SocketAddr::from(([192, 0, 2, node.octets()[3]], 6783));
     let [mut own, mut other] = [(OWN, OTHER), (OTHER, OWN)].map(|(address, peer)| {
         let config = Swarm {
             address,
             key: key(address),
-            counter: dir.path().join("counter"),
-            tcp_port: 6783,
+            counter: dir.join("counter"),
+            tcp_port: PORT,
             excluded_interfaces: Vec::new(),
             accepts_tcp: true,
             relay_rank: Some(0),
@@ -116,20 +117,59 @@ pub fn swarm(data: &[u8]) {
             }],
             probed: [peer].into(),
         };
-        Tunnel::new(Framing::Swarm(config), VXLAN_PORT).unwrap()
+        Tunnel::new(framing(config), VXLAN_PORT).unwrap()
     });
-    let exchange = |own: &mut Tunnel, other: &mut Tunnel| {
-        own.poll(Duration::from_millis(100));
-        other.poll(Duration::from_millis(100));
-        for packet in other.receive(&own.sent(), endpoint(OWN)) {
-            assert_eq!(packet.get(12..16), Some(&OWN.octets()[..]));
-        }
-        // The other node's device sends nothing, and a message never counts as data.
-        assert!(own.receive(&other.sent(), endpoint(OTHER)).is_empty());
-    };
     exchange(&mut own, &mut other);
     let path = own.status().peers.remove(0).path.unwrap();
     assert!(path.key_age.is_some());
+    [own, other]
+}
+
+fn exchange(own: &mut Tunnel, other: &mut Tunnel) {
+    own.poll(Duration::from_millis(100));
+    other.poll(Duration::from_millis(100));
+    assert_come_from(&other.receive(&own.sent(), endpoint(OWN)), OWN);
+    // The other node's device sends nothing, and a message never counts as data.
+    assert!(own.receive(&other.sent(), endpoint(OTHER)).is_empty());
+}
+
+/// Two hosts of a mesh that have a session. Type 1 is data under its key, followed by a byte that is ignored and the next header.
+pub fn mesh(data: &[u8]) {
+    let dir = tempfile::tempdir().unwrap();
+    let [mut own, mut other] = connect(dir.path(), |hosts| {
+        let password = SwarmKey {
+            tag: 0,
+            secret: vec![7; 32],
+        };
+        let older = Vec::new();
+        Framing::Mesh(Mesh {
+            hosts,
+            password,
+            older,
+        })
+    });
+    exchange(&mut own, &mut other);
+    let first = other.seal_data(OWN, b"data", 1).unwrap();
+    assert_eq!(own.receive(&[first], endpoint(OTHER)).len(), 1);
+
+    let mut datagrams = Vec::new();
+    for (kind, bytes) in inputs(data) {
+        match (kind, bytes) {
+            (1, [data @ .., _, next_header]) => {
+                datagrams.push(other.seal_data(OWN, data, *next_header).unwrap());
+            }
+            (2, _) => own.send(bytes),
+            _ => datagrams.push(bytes.to_vec()),
+        }
+    }
+    assert_come_from(&own.receive(&datagrams, endpoint(OTHER)), OTHER);
+    exchange(&mut own, &mut other);
+}
+
+/// Two nodes of a swarm that have a session. Type 1 is a message between their tunnels.
+pub fn swarm(data: &[u8]) {
+    let dir = tempfile::tempdir().unwrap();
+    let [mut own, mut other] = connect(dir.path(), Framing::Swarm);
     for (kind, bytes) in inputs(data) {
         let datagram = match kind {
             0 => Some(bytes.to_vec()),

@@ -67,6 +67,7 @@ targets! {
     swarm_wire_messages => swarm_wire::messages,
     trust_chain => trust::chain,
     tunnel_mesh => tunnel::mesh,
+    tunnel_overlay => tunnel::overlay,
     tunnel_plain => tunnel::plain,
     tunnel_swarm => tunnel::swarm,
 }

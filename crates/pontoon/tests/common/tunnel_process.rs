@@ -1,13 +1,15 @@
 //! `pontoon tunnel` without a daemon.
 
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader, IoSlice, Write as _};
+use std::mem::MaybeUninit;
 use std::net::Ipv4Addr;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::process::Child;
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use lab::Host;
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use tunnel::{Config, Framing, Status};
 
 use super::{Shell as _, binary};
@@ -26,6 +28,31 @@ impl Process {
     }
 
     pub fn with_environment(host: &Host, variables: &[(&str, &str)]) -> Self {
+        Self::spawn(host, variables, Stdio::null())
+    }
+
+    /// Starts the process that will replace this one, as the daemon does in an upgrade.
+    pub fn start_successor(&mut self, host: &Host, variables: &[(&str, &str)]) -> Self {
+        let (former, next) = UnixStream::pair().unwrap();
+        let passed = [former.as_fd()];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut control = SendAncillaryBuffer::new(&mut space);
+        control.push(SendAncillaryMessage::ScmRights(&passed));
+        let line = [IoSlice::new(b"\"Successor\"\n")];
+        sendmsg(
+            self.daemon.get_ref(),
+            &line,
+            &mut control,
+            SendFlags::empty(),
+        )
+        .unwrap();
+        drop(former);
+        self.daemon.read_line(&mut String::new()).unwrap();
+        let variables = [variables, &[("PONTOON_PREDECESSOR", "1")]].concat();
+        Self::spawn(host, &variables, OwnedFd::from(next).into())
+    }
+
+    fn spawn(host: &Host, variables: &[(&str, &str)], stdout: Stdio) -> Self {
         let path = host.dir().join("tunnel.sock");
         let _ = std::fs::remove_file(&path);
         let control = UnixListener::bind(&path).unwrap();
@@ -34,7 +61,10 @@ impl Process {
         command
             .args(["tunnel", "--log-level=debug"])
             .envs(variables.iter().copied());
-        command.stdin(OwnedFd::from(control)).stderr(log);
+        command
+            .stdin(OwnedFd::from(control))
+            .stdout(stdout)
+            .stderr(log);
         let child = command.spawn().unwrap();
         let daemon = Self::connect(host);
         Self { child, daemon }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use lab::{Host, Router};
 use tunnel::{
-    Config, DockerEsp, Framing, HostKey, KeyKind, Mesh, Overlay, PairKey, PathKind, Peer,
-    PeerStatus, Plain, SpiHash, Status, Swarm, SwarmKey, SwarmPeer,
+    Config, DockerEsp, Framing, HostKey, Mesh, Overlay, PathKind, PeerStatus, Plain, SpiHash,
+    Status, Swarm, SwarmKey, SwarmPeer,
 };
 
 use crate::common::background::{Background, whole_capture};
@@ -106,27 +106,37 @@ fn virtual_address(host: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 99, 0, host as u8)
 }
 
-/// The configuration of a host in mesh protocol 2.
-fn mesh(own: usize, hosts: &[Host], secret: u8) -> Config {
-    let key = |other: usize| {
-        let secrets = [own * 16 + other, other * 16 + own].map(|way| [secret ^ way as u8; 36]);
-        PairKey::new(KeyKind::Session, [own, other].map(virtual_address), secrets)
-    };
+fn host_key(number: usize) -> HostKey {
+    HostKey::from([number as u8; 32])
+}
+
+/// The configuration of a host of a mesh in which no host is behind a NAT.
+fn mesh(own: usize, hosts: &[Host], password: u8) -> Config {
     let others = (1..=hosts.len()).filter(|other| *other != own);
-    let peers = others.map(|other| Peer {
+    let peers = others.clone().map(|other| SwarmPeer {
         address: virtual_address(other),
-        keys: vec![key(other)],
+        public_key: host_key(other).public().unwrap(),
         endpoints: [(hosts[other - 1].addr, 4500).into()].into(),
+        accepts_tcp: true,
+        relay_rank: Some(0),
     });
     let mesh = Mesh {
-        hosts: Swarm::alone(
-            virtual_address(own),
-            [1; 32].into(),
-            hosts[own - 1].dir().join("counter"),
-            4500,
-        ),
-        password: SwarmKey::default(),
-        older: peers.collect(),
+        hosts: Swarm {
+            address: virtual_address(own),
+            key: host_key(own),
+            counter: hosts[own - 1].dir().join("counter"),
+            tcp_port: 4500,
+            excluded_interfaces: vec![DEVICE.into()],
+            accepts_tcp: true,
+            relay_rank: Some(0),
+            peers: peers.collect(),
+            probed: others.map(virtual_address).collect(),
+        },
+        password: SwarmKey {
+            tag: 0,
+            secret: vec![password; 32],
+        },
+        older: Vec::new(),
     };
     config(4500, Framing::Mesh(mesh))
 }
@@ -156,7 +166,7 @@ fn hosts_of_a_mesh_reach_each_other_encrypted_or_through_a_third() {
         let status = processes[of - 1]
             .configure(Some(&mesh(of, &hosts, 0)))
             .unwrap();
-        let mut peers = status.older.into_iter();
+        let mut peers = status.peers.into_iter();
         peers
             .find(|status| status.address == virtual_address(peer))
             .unwrap()
@@ -167,13 +177,13 @@ fn hosts_of_a_mesh_reach_each_other_encrypted_or_through_a_third() {
             .endpoint
             .map(|endpoint| (endpoint.ip(), status.relayed))
     };
-    eventually_eq(5, Some((h2.addr.into(), false)), || {
+    eventually_eq(30, Some((h2.addr.into(), false)), || {
         reached_at(&mut processes, 1, 2)
     });
-    eventually_eq(5, Some((h1.addr.into(), false)), || {
+    eventually_eq(30, Some((h1.addr.into(), false)), || {
         reached_at(&mut processes, 2, 1)
     });
-    eventually_eq(5, Some((h3.addr.into(), false)), || {
+    eventually_eq(30, Some((h3.addr.into(), false)), || {
         reached_at(&mut processes, 1, 3)
     });
 
@@ -210,27 +220,27 @@ fn hosts_of_a_mesh_reach_each_other_encrypted_or_through_a_third() {
     };
     block(h1, h2);
     block(h2, h1);
-    eventually_eq(20, Some((h3.addr.into(), true)), || {
+    eventually_eq(30, Some((h3.addr.into(), true)), || {
         reached_at(&mut processes, 1, 2)
     });
-    eventually_eq(20, Some((h3.addr.into(), true)), || {
+    eventually_eq(30, Some((h3.addr.into(), true)), || {
         reached_at(&mut processes, 2, 1)
     });
     transfer(h1, h2, virtual_address(2).into());
     h1.ok("nft delete table ip cut");
     h2.ok("nft delete table ip cut");
-    eventually_eq(10, Some((h2.addr.into(), false)), || {
+    eventually_eq(30, Some((h2.addr.into(), false)), || {
         reached_at(&mut processes, 1, 2)
     });
 
     // h2 gets another address, which nobody is told.
     let moved: Ipv4Addr = change_address(h2, 77).parse().unwrap();
-    eventually_eq(15, Some((moved.into(), false)), || {
+    eventually_eq(30, Some((moved.into(), false)), || {
         reached_at(&mut processes, 1, 2)
     });
     h1.ok(&format!("ping -c 1 -W 2 {}", virtual_address(2)));
 
-    // A process that starts again goes on with the same keys; one with a wrong secret is not heard.
+    // A process that starts again is heard only with the right password.
     drop(processes.remove(0));
     let mut process = Process::start(h1);
     process.configure(Some(&mesh(1, &hosts, 1))).unwrap();
@@ -242,7 +252,7 @@ fn hosts_of_a_mesh_reach_each_other_encrypted_or_through_a_third() {
         1
     );
     processes[0].configure(Some(&mesh(1, &hosts, 0))).unwrap();
-    eventually_eq(5, Some((h3.addr.into(), false)), || {
+    eventually_eq(30, Some((h3.addr.into(), false)), || {
         reached_at(&mut processes, 1, 3)
     });
     h1.ok(&format!("ping -c 1 -W 2 {}", virtual_address(3)));
@@ -253,17 +263,16 @@ fn hosts_of_a_mesh_reach_each_other_encrypted_or_through_a_third() {
 
 /// The configuration of a node of a swarm in which h1 relays.
 fn swarm(own: usize, hosts: &[Host]) -> Config {
-    let key = |number: usize| HostKey::from([number as u8; 32]);
     let peers = hosts.iter().zip(1..).map(|(host, number)| SwarmPeer {
         address: virtual_address(number),
-        public_key: key(number).public().unwrap(),
+        public_key: host_key(number).public().unwrap(),
         endpoints: [(host.addr, 4500).into()].into(),
         accepts_tcp: number == 1,
         relay_rank: (number == 1).then_some(0),
     });
     let swarm = Swarm {
         address: virtual_address(own),
-        key: key(own),
+        key: host_key(own),
         counter: hosts[own - 1].dir().join("counter"),
         tcp_port: 443,
         excluded_interfaces: Vec::new(),
@@ -336,8 +345,7 @@ fn nodes_of_a_swarm_pass_unfiltered_nats_and_keep_their_sessions_in_an_upgrade()
         let ping = format!("ping -c 1 -w 20 -s 5000 {}", virtual_address(3));
         host.ok(&ping);
         let age = path_to_h3(&mut processes[at], config).key_age.unwrap();
-        let former = processes[at].child.id().to_string();
-        let mut next = Process::with_environment(host, &[("PONTOON_PREDECESSOR", &former)]);
+        let mut next = processes[at].start_successor(host, &[]);
         next.configure(Some(config)).unwrap();
         processes[at].configure(None).unwrap();
         assert!(path_to_h3(&mut next, config).key_age >= Some(age));
@@ -370,16 +378,12 @@ fn long_packets_in_vxlan_pass_the_device_in_one_piece() {
         ));
     }
     // The process of h2 has replaced another one.
-    let old_kernel = ("PONTOON_OLD_TUN", "1");
+    let old_kernel = [("PONTOON_OLD_TUN", "1")];
     let first = start(1, &[]);
-    let former = start(2, &[old_kernel]);
-    let mut second = start(
-        2,
-        &[
-            old_kernel,
-            ("PONTOON_PREDECESSOR", &former.child.id().to_string()),
-        ],
-    );
+    let mut former = start(2, &old_kernel);
+    let mut second = former.start_successor(h2, &old_kernel);
+    second.configure(Some(&mesh(2, hosts, 0))).unwrap();
+    former.configure(None).unwrap();
     drop(former);
     second.configure(Some(&mesh(2, hosts, 0))).unwrap();
     wait_until(20, "the hosts reach each other", || {
@@ -444,8 +448,9 @@ fn a_change_of_the_swarm_s_keys_loses_no_packet() {
     for (host, other) in hosts.iter().zip(hosts.iter().rev()) {
         // Another table, so that the tunnel's own packets do not go through it.
         host.ok(&format!(
-            "ip tuntap add {DEVICE} mode tun multi_queue vnet_hdr && ip link set {DEVICE} up &&
-             ip route add {} dev {DEVICE} src {} table 7 && ip rule add ipproto icmp table 7",
+            "ip tuntap add {DEVICE} mode tun multi_queue vnet_hdr && ip link set {DEVICE} mtu 1400 up &&
+             ip route add {} dev {DEVICE} src {} table 7 && ip rule add ipproto icmp table 7 &&
+             ip rule add ipproto tcp table 7",
             other.addr, host.addr
         ));
     }
@@ -491,7 +496,16 @@ fn a_change_of_the_swarm_s_keys_loses_no_packet() {
         assert_eq!(seen.contains(&without_udp), plain_esp, "{seen}");
         assert!(!seen.contains("ICMP echo"), "{seen}");
     }
-    drop((capture, processes));
+    drop(capture);
+    for (host, process) in hosts.iter().zip(&mut processes) {
+        let config = configuration(host, false, [5, 4, 6]);
+        process.configure(Some(&config)).unwrap();
+    }
+    h1.ok(&format!("ping -c 1 -w 20 -s 5000 {}", h2.addr));
+    transfer(h1, h2, h2.addr.into());
+    let status = processes[0].configure(Some(&configuration(h1, false, [5, 4, 6])));
+    assert!(status.unwrap().peers[0].sent_bytes > 8_000_000);
+    drop(processes);
     lab.assert_clean();
 }
 

@@ -1,12 +1,11 @@
-//! Two hosts on loopback.
+//! Two hosts of an encrypted overlay network, on loopback.
 
-use std::collections::BTreeSet;
-use std::path::Path;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::atomic::Ordering;
 
-use crate::config::{PairKey, SwarmKey};
-use crate::layout::TCP;
+use crate::config::SwarmKey;
 use crate::pump::HEADROOM;
+use crate::replay::FAR_AHEAD;
 use crate::sockets::Sockets;
 use crate::udp::Udp;
 use crate::waiting;
@@ -14,59 +13,34 @@ use crate::wire::Outgoing;
 
 use super::*;
 
+const NOTHING: [[u8; 0]; 0] = [];
+
 /// A host with a socket on loopback.
 struct Host {
+    config: config::Overlay,
     esp: EspUdp,
     socket: Sockets,
-    dir: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
-
-const CONTROL_PORT: u16 = 6783;
-/// Keys: a kind, and a number from which the secrets follow.
-type Key = (KeyKind, u8);
-const BOOTSTRAP: Key = (KeyKind::Bootstrap, 10);
-const FIRST: Key = (KeyKind::Session, 20);
-const SECOND: Key = (KeyKind::Session, 30);
 
 fn address(host: u8) -> Ipv4Addr {
-    Ipv4Addr::new(10, 99, 0, host)
+    Ipv4Addr::new(127, 0, 0, host)
 }
 
-fn start(config: &config::Mesh, former: Option<&EspUdp>) -> EspUdp {
-    let counters = Counters::open(&config.hosts.counter).unwrap();
-    EspUdp::of_older_mesh(config, counters.into(), None, former).unwrap()
+/// The keys of a swarm's nodes after some rotations, in order of use.
+fn keys(rotations: u32) -> Vec<SwarmKey> {
+    let key = |age: u32| SwarmKey {
+        tag: rotations + age,
+        secret: vec![(rotations + age) as u8; 16],
+    };
+    [1, 0, 2].map(key).into()
 }
 
 /// Two hosts that know each other.
 fn hosts() -> [Host; 2] {
-    let [a, b] = [1, 2].map(|_| Udp::bind(([127, 0, 0, 1], 0).into()).unwrap());
-    let (at_a, at_b) = (a.address().unwrap(), b.address().unwrap());
-    [Host::new(1, a, at_b), Host::new(2, b, at_a)]
-}
-
-fn config(own: u8, keys: &[Key], endpoint: SocketAddr, dir: &Path) -> config::Mesh {
-    let hosts = [own, 3 - own];
-    let key = |(kind, base): &Key| {
-        PairKey::new(
-            *kind,
-            hosts.map(address),
-            hosts.map(|from| [base + from; 36]),
-        )
-    };
-    config::Mesh {
-        hosts: config::Swarm::alone(
-            address(own),
-            [own; 32].into(),
-            dir.join("counter"),
-            CONTROL_PORT,
-        ),
-        password: SwarmKey::default(),
-        older: vec![config::Peer {
-            address: address(3 - own),
-            keys: keys.iter().map(key).collect(),
-            endpoints: [endpoint].into(),
-        }],
-    }
+    let a = Host::new(SocketAddrV4::new(address(1), 0));
+    let b = Host::new(SocketAddrV4::new(address(2), a.config.port));
+    [a, b]
 }
 
 /// Lets the hosts ping each other, and returns the packets that arrive at each meanwhile.
@@ -81,38 +55,39 @@ fn exchange(a: &Host, b: &Host) -> [Vec<Vec<u8>>; 2] {
     arrived
 }
 
-/// Two hosts that have found each other with these keys.
-fn connected(keys: &[Key]) -> [Host; 2] {
-    let [mut a, mut b] = hosts();
-    a.set_keys(keys, &b);
-    b.set_keys(keys, &a);
+/// Two hosts that have found each other.
+fn connected() -> [Host; 2] {
+    let [a, b] = hosts();
     exchange(&a, &b);
     [a, b]
 }
 
 impl Host {
-    fn new(own: u8, socket: Udp, endpoint: SocketAddr) -> Self {
+    fn new(at: SocketAddrV4) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let config = config(own, &[FIRST], endpoint, dir.path());
+        let socket = Udp::bind(at.into()).unwrap();
+        let config = config::Overlay {
+            address: *at.ip(),
+            counter: dir.path().join("counter"),
+            keys: keys(0),
+            hosts: [address(1), address(2)].into(),
+            port: socket.address().unwrap().port(),
+        };
         Self {
-            esp: start(&config, None),
+            esp: EspUdp::of_overlay(&config, None, None).unwrap(),
+            config,
             socket: socket.into(),
-            dir,
+            _dir: dir,
         }
     }
 
-    fn config(&self, keys: &[Key], other: &Self) -> config::Mesh {
-        let endpoint = other.socket.udp.address().unwrap();
-        config(
-            self.esp.address.octets()[3],
-            keys,
-            endpoint,
-            self.dir.path(),
-        )
+    fn set_keys(&mut self, rotations: u32) {
+        self.config.keys = keys(rotations);
+        self.esp = EspUdp::of_overlay(&self.config, None, Some(&self.esp)).unwrap();
     }
 
-    fn set_keys(&mut self, keys: &[Key], other: &Self) {
-        self.esp = start(&self.config(keys, other), Some(&self.esp));
+    fn restart(&mut self) {
+        self.esp = EspUdp::of_overlay(&self.config, None, None).unwrap();
     }
 
     fn peer(&self) -> &Peer {
@@ -189,14 +164,7 @@ fn packet(from: u8, to: u8, data: &[u8]) -> Vec<u8> {
 
 #[test]
 fn packets_arrive_once_and_unchanged() {
-    let [a, b] = hosts();
-    for _ in 0..3 {
-        a.poll();
-        b.poll();
-        a.handle(&a.datagrams());
-        b.handle(&b.datagrams());
-        a.handle(&a.datagrams());
-    }
+    let [a, mut b] = connected();
     assert_eq!(a.esp.status().peers[0].seen_at, a.socket.udp.address().ok());
     let sent = packet(1, 2, b"data");
     // A header that says more than the receiver knows.
@@ -208,28 +176,24 @@ fn packets_arrive_once_and_unchanged() {
     assert_eq!(datagrams.len(), 2);
     assert!(!datagrams[0].0.windows(4).any(|part| part == b"data"));
     assert_eq!(b.handle(&datagrams), [sent.clone(), fragment]);
-    assert_eq!(
-        b.handle(&datagrams),
-        [[0; 0]; 0],
-        "somebody sent them again"
-    );
+    assert_eq!(b.handle(&datagrams), NOTHING, "somebody sent them again");
     let mut forged = datagrams.clone();
     forged[0].0[20] ^= 1;
-    assert_eq!(b.handle(&forged[..1]), [[0; 0]; 0]);
+    assert_eq!(b.handle(&forged[..1]), NOTHING);
     let dropped = &b.esp.status().peers[0].dropped;
     let expected = [("forged".to_owned(), 1), ("repeated".to_owned(), 2)];
     assert_eq!(*dropped, expected.into());
 
     // The receiver starts again: nothing that was sent before is accepted.
-    let restarted = Host::new(2, b.socket.udp, a.socket.udp.address().unwrap());
-    assert_eq!(restarted.handle(&datagrams), [[0; 0]; 0]);
-    restarted.poll();
+    b.restart();
+    assert_eq!(b.handle(&datagrams), NOTHING);
+    b.poll();
     a.handle(&a.datagrams());
-    restarted.handle(&restarted.datagrams());
-    assert_eq!(restarted.handle(&datagrams), [[0; 0]; 0]);
+    b.handle(&b.datagrams());
+    assert_eq!(b.handle(&datagrams), NOTHING);
     a.send(&sent);
-    let datagrams = restarted.datagrams();
-    assert_eq!(restarted.handle(&datagrams), [sent]);
+    let datagrams = b.datagrams();
+    assert_eq!(b.handle(&datagrams), [sent]);
 }
 
 #[test]
@@ -251,204 +215,84 @@ fn first_packets_wait_until_the_peer_answers() {
 }
 
 #[test]
-fn session_keys_replace_each_other_without_losing_a_packet() {
-    let [mut a, mut b] = connected(&[FIRST]);
-    let steps: [(&[Key], usize); 3] = [
-        (&[FIRST, BOOTSTRAP], 0),
-        (&[SECOND, FIRST, BOOTSTRAP], 0),
-        (&[SECOND, BOOTSTRAP], 0),
-    ];
-    let (there, back) = (packet(1, 2, b"there"), packet(2, 1, b"back"));
-    let mut recorded = Vec::new();
-    for (keys, in_use) in steps {
-        // Packets are on their way while the keys change, first on one host and then on the other.
-        for first in [true, false] {
-            a.send(&there);
-            b.send(&back);
-            if first {
-                a.set_keys(keys, &b);
-            } else {
-                b.set_keys(keys, &a);
-            }
-            a.send(&there);
-            b.send(&back);
-            let expected = [vec![back.clone(); 2], vec![there.clone(); 2]];
-            assert_eq!(exchange(&a, &b), expected, "{keys:?} {first}");
-        }
-        for host in [&a, &b] {
-            assert_eq!(host.peer().status().key.unwrap().position, in_use);
-        }
-        a.send(&there);
-        recorded.push(b.datagrams());
+fn a_peer_sends_only_from_its_own_address_to_that_of_this_host() {
+    let [a, b] = connected();
+    let key = Esp::new(&a.config.keys[0].association(address(1), address(2))).unwrap();
+    for (from, to, count) in [(1, 2, 1), (3, 2, 0), (1, 3, 0)] {
+        let inner = packet(from, to, b"data");
+        let number = a.peer().next_number(&a.esp.counters).unwrap();
+        let mut sealed = vec![0; Esp::sealed_len(inner.len())];
+        key.seal(number, &inner, IPV4, &mut sealed).unwrap();
+        let arrived = b.handle(&[(sealed, a.socket.udp.address().unwrap())]);
+        assert_eq!(arrived.len(), count, "from {from} to {to}");
     }
-    // Packets that were held back on their way count only as long as their key does.
-    let accepted = recorded.iter().map(|datagrams| b.handle(datagrams).len());
-    assert_eq!(accepted.collect::<Vec<_>>(), [0, 1, 1]);
 }
 
 #[test]
-fn bootstrap_key_carries_nothing_but_connections_between_daemons() {
-    let [mut a, mut b] = connected(&[BOOTSTRAP]);
+fn a_host_whose_numbers_go_far_back_is_heard_after_its_next_answer() {
+    let [a, b] = connected();
     let data = packet(1, 2, b"data");
-    let mut control = packet(1, 2, &[[0x80, 0], CONTROL_PORT.to_be_bytes()].concat());
-    control[9] = TCP;
-    a.send(&data);
-    a.send(&control);
-    let [_, arrived] = exchange(&a, &b);
-    assert_eq!(arrived.len(), 1);
-    assert_eq!(arrived[0][IP_HEADER..], control[IP_HEADER..]);
-
-    let mut sealed = vec![0; Esp::sealed_len(4)];
-    let number = a.peer().next_number(&a.esp.counters).unwrap();
-    let key = a.peer().keys.get(0).unwrap();
-    key.seal(number, b"data", 1, &mut sealed).unwrap();
-    assert!(
-        b.handle(&[(sealed, a.socket.udp.address().unwrap())])
-            .is_empty()
-    );
-
-    a.set_keys(&[FIRST, BOOTSTRAP], &b);
-    b.set_keys(&[FIRST, BOOTSTRAP], &a);
-    assert_eq!(exchange(&a, &b)[1], [data]);
-}
-
-#[test]
-fn host_that_is_restored_with_its_memory_repeats_no_nonce_and_is_heard_again() {
-    let [a, b] = connected(&[FIRST, BOOTSTRAP]);
-    let data = packet(1, 2, &[0; 32]);
-    let send = || {
-        (0..50).for_each(|_| a.send(&data));
-        b.datagrams()
+    let is_heard = || {
+        a.send(&data);
+        !b.handle(&b.datagrams()).is_empty()
     };
-    let snapshot = a.peer().state.next.load(Ordering::Relaxed);
-    let before = send();
-    assert_eq!(b.handle(&before).len(), 50);
-    a.peer().state.next.store(snapshot, Ordering::Relaxed);
-    let after = send();
-    assert_eq!(esp::number(&before[0].0), esp::number(&after[0].0));
-    // The text is zeros, so this is the key stream. It repeats if the nonce does.
-    let streams = before.iter().chain(&after).map(|(sent, _)| &sent[16..48]);
-    assert_eq!(streams.collect::<BTreeSet<_>>().len(), 100);
-
-    a.peer().state.next.store(snapshot, Ordering::Relaxed);
-    a.peer().paths().check_current();
+    let next = &a.peer().state.next;
+    let before = next.fetch_add(2 * FAR_AHEAD, Ordering::Relaxed);
+    assert!(is_heard());
+    next.store(before, Ordering::Relaxed);
+    assert!(!is_heard());
+    b.peer().paths().check_current();
     exchange(&a, &b);
-    assert_eq!(b.handle(&send()).len(), 50);
+    assert!(is_heard());
 }
 
 #[test]
-fn successor_accepts_the_packets_on_their_way_and_no_older_ones_afterwards() {
-    let [a, mut b] = connected(&[FIRST, BOOTSTRAP]);
-    let (there, back) = (packet(1, 2, b"there"), packet(2, 1, b"back"));
-    a.send(&there);
-    let recorded = b.datagrams();
-    assert_eq!(b.handle(&recorded).len(), 1);
-    a.send(&there);
-    b.esp = start(&b.config(&[FIRST, BOOTSTRAP], &a), None);
-    b.esp.begin_handover(Instant::now());
-    b.send(&back);
-    assert_eq!(exchange(&a, &b), [[back], [there]]);
-    b.esp.handover = OnceLock::new();
-    b.poll();
-    assert!(b.handle(&recorded).is_empty());
-}
-
-#[test]
-fn packet_of_a_later_format_is_dropped() {
-    let [a, b] = connected(&[FIRST]);
-    a.send(&packet(1, 2, b"data"));
-    let mut datagrams = b.datagrams();
-    datagrams[0].0[8] |= 0xc0;
-    assert!(b.handle(&datagrams).is_empty());
-    assert_eq!(b.peer().status().dropped["unknown key"], 1);
-}
-
-/// The keys of a swarm's nodes after some rotations, in order of use.
-fn keys(rotations: u32) -> Vec<SwarmKey> {
-    let key = |age: u32| SwarmKey {
-        tag: rotations + age,
-        secret: vec![(rotations + age) as u8; 16],
-    };
-    [1, 0, 2].map(key).into()
-}
-
-fn overlay(own: u8, port: u16, rotations: u32, former: Option<&EspUdp>, dir: &Path) -> EspUdp {
-    let address = |host| Ipv4Addr::new(127, 0, 0, host);
-    let config = config::Overlay {
-        address: address(own),
-        counter: dir.join(own.to_string()),
-        keys: keys(rotations),
-        hosts: [address(1), address(2)].into(),
-        port,
-    };
-    EspUdp::of_overlay(&config, None, former).unwrap()
+fn packet_of_another_format_is_dropped() {
+    let [a, b] = connected();
+    for format in 1..4 {
+        a.send(&packet(1, 2, b"data"));
+        let mut datagrams = b.datagrams();
+        datagrams[0].0[8] |= format << 6;
+        assert_eq!(b.handle(&datagrams), NOTHING);
+    }
+    assert_eq!(b.peer().status().dropped["unknown key"], 3);
 }
 
 #[test]
 fn keys_rotate_without_losing_a_packet_and_old_ones_are_refused() {
-    let dir = tempfile::tempdir().unwrap();
-    let a = Udp::bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let port = a.address().unwrap().port();
-    let b = Udp::bind(([127, 0, 0, 2], port).into()).unwrap();
-    let [mut a, mut b] = [(1, a), (2, b)].map(|(own, socket)| Host {
-        esp: overlay(own, port, 0, None, dir.path()),
-        socket: socket.into(),
-        dir: tempfile::tempdir().unwrap(),
-    });
-    exchange(&a, &b);
-    let data = |from: u8, to: u8| {
-        let mut packet = packet(from, to, b"data");
-        packet[12..20].copy_from_slice(&[127, 0, 0, from, 127, 0, 0, to]);
-        packet
-    };
+    let [mut a, mut b] = connected();
+    let there = packet(1, 2, b"there");
+    let back = packet(2, 1, b"back");
+    let mut held_back = Vec::new();
     for rotation in 1..5 {
         // Some packets are on their way while the keys change, first on one host and then on the other.
         for first in [true, false] {
-            a.send(&data(1, 2));
-            b.send(&data(2, 1));
+            a.send(&there);
+            b.send(&back);
             let host = if first { &mut a } else { &mut b };
-            let own = if first { 1 } else { 2 };
-            host.esp = overlay(own, port, rotation, Some(&host.esp), dir.path());
-            assert_eq!(a.handle(&a.datagrams()).len(), 1, "{rotation} {first}");
-            assert_eq!(b.handle(&b.datagrams()).len(), 1, "{rotation} {first}");
+            host.set_keys(rotation);
+            a.send(&there);
+            b.send(&back);
+            let expected = [vec![back.clone(); 2], vec![there.clone(); 2]];
+            assert_eq!(exchange(&a, &b), expected, "{rotation} {first}");
         }
+        a.send(&there);
+        held_back.push(b.datagrams());
     }
     assert_eq!(a.esp.status().key.map(|key| key.tag), Some(5));
+    // Packets that were held back on their way count only as long as their key does.
+    let accepted = held_back.iter().map(|datagrams| b.handle(datagrams).len());
+    assert_eq!(accepted.collect::<Vec<_>>(), [0, 0, 1, 1]);
 
     // A host that has missed three rotations is not understood, nor does it understand the others. Then it learns the keys.
-    a.esp = overlay(1, port, 7, Some(&a.esp), dir.path());
-    a.send(&data(1, 2));
-    b.send(&data(2, 1));
-    assert_eq!(a.handle(&a.datagrams()), [[0; 0]; 0]);
-    assert_eq!(b.handle(&b.datagrams()), [[0; 0]; 0]);
+    a.set_keys(7);
+    a.send(&there);
+    b.send(&back);
+    assert_eq!(a.handle(&a.datagrams()), NOTHING);
+    assert_eq!(b.handle(&b.datagrams()), NOTHING);
     let dropped = a.esp.status().peers[0].dropped.clone();
     assert_eq!(dropped, [("unknown key".to_owned(), 1)].into());
-    b.esp = overlay(2, port, 7, Some(&b.esp), dir.path());
-    b.send(&data(2, 1));
-    assert_eq!(a.handle(&a.datagrams()).len(), 1);
-}
-
-#[test]
-fn a_relay_that_has_not_answered_yet_keeps_its_address() {
-    let dir = tempfile::tempdir().unwrap();
-    let [at_sender, at_relay]: [SocketAddr; 2] = [2, 3].map(|port| ([127, 0, 0, 1], port).into());
-    let mut config = config(1, &[FIRST], at_sender, dir.path());
-    config.older.push(config::Peer {
-        address: address(3),
-        keys: vec![PairKey::new(
-            KeyKind::Shared,
-            [1, 3].map(address),
-            [[7; 36], [8; 36]],
-        )],
-        endpoints: [at_relay].into(),
-    });
-    let esp = start(&config, None);
-    let [sender, relay] = [2, 3].map(|host| &esp.peers[&address(host)]);
-    assert!(esp.is_relay(sender, at_relay));
-    assert!(!esp.is_relay(sender, at_sender));
-
-    // Also if the sender's ping came before this host knew the relay.
-    sender.paths().handle_ping(at_relay, false);
-    assert!(esp.is_relay(sender, at_relay));
-    assert!(!esp.is_relay(relay, at_relay));
+    b.set_keys(7);
+    b.send(&back);
+    assert_eq!(a.handle(&a.datagrams()), [back]);
 }

@@ -318,6 +318,21 @@ impl Swarm {
     pub fn seal_message(&self, to: Ipv4Addr, message: &[u8]) -> Option<Vec<u8>> {
         Some(self.seal(self.nodes.get(&to)?, message, false)?.1)
     }
+
+    /// Encrypts any bytes under the session key of a node.
+    #[cfg(feature = "fuzzing")]
+    pub fn seal_data(&self, to: Ipv4Addr, data: &[u8], next_header: u8) -> Option<Vec<u8>> {
+        let session = self.way(to)?.session;
+        let number = self.nodes.get(&to)?.peer.next_number(&self.counters)?;
+        let marks = Marks {
+            is_relayed: false,
+            slot: session.terms.peer_slot,
+        };
+        let mut datagram = vec![0; Esp::sealed_len(data.len())];
+        let key = &session.ciphers.sealer;
+        key.seal_salted((number, marks.over(0)), data, next_header, &mut datagram)?;
+        Some(datagram)
+    }
 }
 
 impl Node {

@@ -1,5 +1,6 @@
 //! The promises of a swarm's tunnel, in simulated time.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use super::simulation::Site::{self, *};
 use super::simulation::{Flaw, GOSSIP, VXLAN, World, address};
 use crate::config::{NotDirect, PathKind, SwarmPeer};
-use crate::esp::{Esp, IPV4, Marks};
+use crate::esp::{self, Esp, IPV4, Marks};
 use crate::esp_udp::put_header_back;
 use crate::host_key::HostKey;
 use crate::layout::UDP;
@@ -417,6 +418,72 @@ fn a_node_whose_numbers_go_back_is_heard_again() {
         talk(world, [1, 2], 5);
         assert_recovers(world, [1, 2]);
     }
+}
+
+#[test]
+fn a_node_that_is_restored_with_its_memory_repeats_no_nonce() {
+    let world = &mut World::new(1, &[Relay, Public]);
+    assert_recovers(world, [1, 0]);
+    let peer = world.swarm(1).peers()[&address(0)].clone();
+    let snapshot = peer.state.next.load(Ordering::Relaxed);
+    world.hosts[0].received.clear();
+    for _ in 0..2 {
+        peer.state.next.store(snapshot, Ordering::Relaxed);
+        (0..50).for_each(|_| world.send(1, 0, VXLAN, 500));
+    }
+    world.run(10);
+    let mut numbers = BTreeSet::new();
+    // All packets have the same text, so two are equal here if their nonces are.
+    let mut texts = BTreeSet::new();
+    for datagram in &world.hosts[0].received {
+        if datagram.data.len() == Esp::sealed_len(480) {
+            numbers.insert(esp::number(&datagram.data));
+            texts.insert(&datagram.data[16..48]);
+        }
+    }
+    assert!(numbers.len() < 60, "{}", numbers.len());
+    assert_eq!(texts.len(), 100);
+}
+
+#[test]
+fn forged_repeated_and_unknown_packets_are_dropped_and_counted() {
+    let world = &mut World::new(1, &[Relay, Public]);
+    assert_recovers(world, [1, 0]);
+    let dropped = |world: &World, reason: &str| {
+        let status = world.swarm(0).status(world.now()).remove(0);
+        status.dropped.get(reason).copied().unwrap_or(0)
+    };
+    world.send(1, 0, VXLAN, 500);
+    assert_eq!(arrived(world, [0, 1]), [1, 0]);
+    let mut received = world.hosts[0].received.iter();
+    let data = received.rfind(|datagram| datagram.data.len() == Esp::sealed_len(480));
+    let data = data.unwrap().clone();
+    let mut forged = data.clone();
+    forged.data[20] ^= 1;
+    let mut later_format = data.clone();
+    later_format.data[8] |= 0xc0;
+
+    // The lasting key has no forward secrecy, and so carries no data.
+    let swarm = world.swarm(1);
+    let node = &swarm.nodes[&address(0)];
+    let keys = node.member.lasting(&swarm.key, &swarm.prologue).unwrap();
+    let number = node.peer.next_number(&swarm.counters).unwrap();
+    let mut under_lasting_key = data.clone();
+    let sealer = &keys.ciphers.sealer;
+    let sealed = sealer.seal(number, &[0; 480], UDP, &mut under_lasting_key.data);
+    sealed.unwrap();
+
+    for (datagram, reason) in [
+        (data, "repeated"),
+        (forged, "forged"),
+        (later_format, "unknown key"),
+        (under_lasting_key, "forged"),
+    ] {
+        let before = dropped(world, reason);
+        world.deliver(0, datagram);
+        assert_eq!(dropped(world, reason), before + 1, "{reason}");
+    }
+    assert_eq!(arrived(world, [0, 1]), [0; 2]);
 }
 
 #[test]
