@@ -65,50 +65,16 @@ pub struct Mesh {
     pub hosts: Swarm,
     /// A key that follows from the password. Hosts with another one exchange nothing.
     pub password: SwarmKey,
-    /// All other hosts with the keys of mesh protocol 2, while any host needs that.
-    pub older: Vec<Peer>,
-}
-
-/// Another host in mesh protocol 2.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Peer {
-    /// Its virtual address.
-    pub address: Ipv4Addr,
-    /// All decrypt. The first one under which the peer answers encrypts.
-    pub keys: Vec<PairKey>,
-    /// Where it might be reached. Others are learned from its packets; without any, it has to send the first one.
-    pub endpoints: BTreeSet<SocketAddr>,
-}
-
-/// The keys for both directions between two hosts of a mesh.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct PairKey {
-    pub kind: KeyKind,
-    pub send: Association,
-    pub receive: Association,
-}
-
-impl PairKey {
-    /// `send` and `receive` are the secrets of one direction each.
-    pub fn new(kind: KeyKind, [own, peer]: [Ipv4Addr; 2], [send, receive]: [[u8; 36]; 2]) -> Self {
-        Self {
-            kind,
-            send: Association::in_mesh(own, peer, send),
-            receive: Association::in_mesh(peer, own, receive),
-        }
-    }
 }
 
 /// The kind of a key, which also decides the format of packets. Each packet has its number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyKind {
     /// Derived from a secret that all hosts share. Packets have format 1.
     Shared = 0,
-    /// A lasting key of two hosts. It carries only the TLS connections that yield session keys,
-    /// or in a swarm the messages between the tunnels. Packets have format 2.
+    /// A lasting key of two hosts. It carries only the messages between their tunnels. Packets have format 2.
     Bootstrap = 1,
-    /// Exported from a TLS connection between two hosts, or in a swarm the result of a handshake.
-    /// Packets have format 2.
+    /// The result of a handshake. Packets have format 2.
     Session = 2,
 }
 
@@ -330,7 +296,7 @@ impl fmt::Debug for SwarmKey {
 }
 
 /// A key for packets in one direction between two hosts.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Association {
     /// Identifies the key in each packet.
     pub spi: u32,
@@ -340,28 +306,14 @@ pub struct Association {
 }
 
 impl Association {
-    /// For a packet from one host of a mesh to another. `secret` is for this direction only.
-    pub fn in_mesh(from: Ipv4Addr, to: Ipv4Addr, secret: [u8; 36]) -> Self {
-        let (key, salt) = secret.split_at(32);
-        Self {
-            spi: Self::spi(from, to),
-            key: key.to_vec(),
-            salt: [salt[0], salt[1], salt[2], salt[3]],
-        }
-    }
-
-    /// The same in a swarm, whose keys have 128 bits.
+    /// For a packet from one host of a swarm or mesh to another. `secret` is for this direction only.
     pub(crate) fn in_swarm(from: Ipv4Addr, to: Ipv4Addr, secret: [u8; 32]) -> Self {
         let [.., a, b, c, d] = secret;
         Self {
-            spi: Self::spi(from, to),
+            spi: to.to_bits() << 16 | from.to_bits() & 0xffff,
             key: secret[..16].to_vec(),
             salt: [a, b, c, d],
         }
-    }
-
-    fn spi(from: Ipv4Addr, to: Ipv4Addr) -> u32 {
-        to.to_bits() << 16 | from.to_bits() & 0xffff
     }
 }
 
@@ -383,9 +335,6 @@ pub struct Status {
     /// The key that encrypts, in an [`Overlay`].
     pub key: Option<KeyStatus>,
     pub peers: Vec<PeerStatus>,
-    /// The peers of [`Mesh::older`].
-    #[serde(default)]
-    pub older: Vec<PeerStatus>,
     /// Why the TCP port is not open. The rest of the tunnel works without it.
     pub tcp_error: Option<String>,
 }
@@ -398,15 +347,6 @@ pub struct KeyStatus {
     pub age: Duration,
 }
 
-/// The key that encrypts data for a peer of a mesh.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyUse {
-    /// Position in [`Peer::keys`].
-    pub position: usize,
-    /// The peer has answered under this key in the last seconds.
-    pub is_answered: bool,
-}
-
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PeerStatus {
     /// Its virtual address.
@@ -415,7 +355,6 @@ pub struct PeerStatus {
     pub endpoint: Option<SocketAddr>,
     /// The endpoint is another host's, which passes the packets on.
     pub relayed: bool,
-    pub key: Option<KeyUse>,
     /// Where it sees packets of this host come from: the outer address, if there is a NAT between them.
     pub seen_at: Option<SocketAddr>,
     /// Since the last authentic packet from it.
@@ -439,7 +378,6 @@ impl PeerStatus {
             address,
             endpoint: None,
             relayed: false,
-            key: None,
             seen_at: None,
             last_heard: None,
             round_trip: None,

@@ -7,7 +7,6 @@ use anyhow::Result;
 
 use crate::config::{self, Config, Status};
 use crate::docker_esp::DockerEsp;
-use crate::esp_udp::older_mesh::MixedMesh;
 use crate::esp_udp::{EspUdp, Swarm};
 use crate::member::noise;
 use crate::offload::Offload;
@@ -17,7 +16,6 @@ use crate::wire::{Endpoint, Io};
 pub enum Framing {
     Plain(Plain),
     EspUdp(EspUdp),
-    MixedMesh(Box<MixedMesh>),
     DockerEsp(DockerEsp),
 }
 
@@ -26,31 +24,19 @@ impl Framing {
     pub fn new(config: &Config, former: Option<&Self>) -> Result<Self> {
         let is_swarm = config.swarm().is_some();
         let former_esp = former.and_then(|former| match former {
-            Self::EspUdp(esp) if esp.swarm.is_some() == is_swarm => Some(esp),
-            Self::MixedMesh(mesh) if is_swarm => Some(&mesh.current),
+            Self::EspUdp(esp) if esp.swarm().is_some() == is_swarm => Some(esp),
             _ => None,
         });
         let port = config.vxlan_port;
         Ok(match &config.framing {
             config::Framing::Plain(plain) => Self::Plain(Plain::new(plain)),
-            config::Framing::Mesh(mesh) => {
-                let current = EspUdp::of_swarm(
-                    &mesh.hosts,
-                    &mesh.password.secret,
-                    config.listen.port(),
-                    port,
-                    former_esp,
-                )?;
-                if mesh.older.is_empty() {
-                    return Ok(Self::EspUdp(current));
-                }
-                let former = former.and_then(|former| match former {
-                    Self::MixedMesh(mesh) => Some(&mesh.older),
-                    _ => None,
-                });
-                let older = EspUdp::of_older_mesh(mesh, current.counters.clone(), port, former)?;
-                Self::MixedMesh(Box::new(MixedMesh { current, older }))
-            }
+            config::Framing::Mesh(mesh) => Self::EspUdp(EspUdp::of_swarm(
+                &mesh.hosts,
+                &mesh.password.secret,
+                config.listen.port(),
+                port,
+                former_esp,
+            )?),
             config::Framing::Swarm(swarm) => Self::EspUdp(EspUdp::of_swarm(
                 swarm,
                 noise::SWARM,
@@ -76,7 +62,6 @@ impl Framing {
         match self {
             Self::Plain(plain) => plain.send(packet, offload, io.out, io.wire),
             Self::EspUdp(esp) => esp.send(packet, offload, io),
-            Self::MixedMesh(mesh) => mesh.send(packet, offload, io),
             Self::DockerEsp(esp) => esp.send(packet, offload, io.out, io.wire),
         }
     }
@@ -93,31 +78,19 @@ impl Framing {
         match self {
             Self::Plain(plain) => plain.receive(buffer, datagram),
             Self::EspUdp(esp) => esp.receive(buffer, datagram, from, io),
-            Self::MixedMesh(mesh) => mesh.receive(buffer, datagram, from, io),
             Self::DockerEsp(esp) => esp.receive(buffer, datagram),
         }
     }
 
-    /// Whether it leaves it to the kernel to fit datagrams into their paths.
-    pub fn needs_fragments(&self) -> bool {
-        !matches!(self, Self::EspUdp(esp) if esp.swarm.is_some())
-    }
-
     pub fn begin_handover(&self, now: Instant) {
-        match self {
-            Self::EspUdp(esp) => esp.begin_handover(now),
-            Self::MixedMesh(mesh) => {
-                mesh.current.begin_handover(now);
-                mesh.older.begin_handover(now);
-            }
-            Self::Plain(_) | Self::DockerEsp(_) => {}
+        if let Self::EspUdp(esp) = self {
+            esp.begin_handover(now);
         }
     }
 
     pub fn swarm(&self) -> Option<&Swarm> {
         match self {
-            Self::EspUdp(esp) => esp.swarm.as_deref(),
-            Self::MixedMesh(mesh) => mesh.current.swarm.as_deref(),
+            Self::EspUdp(esp) => esp.swarm(),
             _ => None,
         }
     }
@@ -127,7 +100,6 @@ impl Framing {
         match self {
             Self::Plain(_) => {}
             Self::EspUdp(esp) => esp.poll(io),
-            Self::MixedMesh(mesh) => mesh.poll(io),
             Self::DockerEsp(esp) => esp.poll(),
         }
     }
@@ -136,7 +108,6 @@ impl Framing {
         match self {
             Self::Plain(_) => Status::default(),
             Self::EspUdp(esp) => esp.status(),
-            Self::MixedMesh(mesh) => mesh.status(),
             Self::DockerEsp(esp) => esp.status(),
         }
     }

@@ -29,7 +29,7 @@ impl HostKey {
     }
 
     /// The secret that this host shares with the owner of a public key.
-    pub fn agree(&self, other: &PublicKey) -> Result<Zeroizing<[u8; 32]>> {
+    pub(crate) fn agree(&self, other: &PublicKey) -> Result<Zeroizing<[u8; 32]>> {
         let other = agreement::UnparsedPublicKey::new(&X25519, other);
         let shared = agreement::agree(&self.private()?, other, (), |shared| {
             shared.try_into().map(Zeroizing::new).map_err(drop)

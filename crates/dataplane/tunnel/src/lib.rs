@@ -20,11 +20,11 @@
 //! | `pump.rs` | moves packets between the device and the socket |
 //! | `gso.rs`, `gro.rs` | segmentation and receive offload |
 //! | `esp_udp/`, `docker_esp/`, `plain.rs` | framings: ESP in UDP, Docker's ESP, flannel's `udp` |
-//! | `esp.rs`, `replay.rs`, `keys.rs` | AES-GCM, replay protection, keys |
+//! | `esp.rs`, `replay.rs` | AES-GCM, replay protection |
 //! | `endpoints/`, `relays.rs` | the paths to a peer: keepalives, roaming, the choice of relays |
 //! | `esp_udp/swarm/` | the protocol of `docs/tunnel-protocol.md`: home relays, and the messages between the tunnels |
-//! | `esp_udp/older_mesh.rs` | a mesh with hosts of 0.3.0 or 0.4.0 |
 //! | `member/` | its cores: Noise handshake, sessions, hole punching, path MTU |
+//! | `esp_udp/overlay.rs` | the simpler protocol of encrypted overlay networks |
 //! | `fragment.rs` | fits packets into the path MTU |
 //! | `wire.rs`, `udp.rs`, `tcp.rs` | the network, which tests replace by a simulation |
 //! | `handover.rs` | takes over from the former process at an upgrade |
@@ -47,7 +47,6 @@ mod gro;
 mod gso;
 mod handover;
 mod host_key;
-mod keys;
 mod layout;
 mod local;
 mod member;
@@ -75,9 +74,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 pub use config::{
-    Association, Config, DockerEsp, Framing, KeyKind, KeyStatus, KeyUse, Mesh, NotDirect, Overlay,
-    PairKey, PathKind, PathStatus, Peer, PeerStatus, Plain, SpiHash, Status, Swarm, SwarmKey,
-    SwarmPeer,
+    Association, Config, DockerEsp, Framing, KeyStatus, Mesh, NotDirect, Overlay, PathKind,
+    PathStatus, PeerStatus, Plain, SpiHash, Status, Swarm, SwarmKey, SwarmPeer,
 };
 pub use host_key::{HostKey, PublicKey};
 pub use local::{is_private, public_addresses};

@@ -238,17 +238,6 @@ impl Tunnel {
             let mut config = self.config.clone();
             config.framing = framing.clone();
             let framing = Framing::new(&config, Some(&self.framing.load()))?;
-            if framing.needs_fragments() != self.framing.load().needs_fragments() {
-                // Probes that were fragmented have measured nothing.
-                if let Some(swarm) = framing.swarm() {
-                    swarm.forget_mtus();
-                }
-                for pump in &self.pumps {
-                    pump.sockets()
-                        .udp
-                        .allow_fragments(framing.needs_fragments())?;
-                }
-            }
             self.framing.store(Arc::new(framing));
             // Connections to a former port would hide that the new one cannot be reached.
             let tcp_port = |config: &Config| config.swarm().map(|swarm| swarm.tcp_port);
@@ -284,10 +273,8 @@ impl Tunnel {
         }
         let sources = Sources::default();
         for (tun, udp) in self.ends.drain(..) {
-            // These options must not be set earlier. A predecessor may have read from this socket until now,
-            // and 0.3.0 takes any control message for a GRO size.
             if self.swarm_host.is_some() {
-                udp.allow_fragments(self.framing.load().needs_fragments())?;
+                udp.forbid_fragments()?;
                 udp.report_destinations()?;
             }
             let (port, framing) = (self.config.vxlan_port, self.framing.clone());

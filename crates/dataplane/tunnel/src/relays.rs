@@ -11,11 +11,3 @@ pub fn in_turn<T>(relays: &[T], count: usize, elapsed: Duration) -> impl Iterato
     let (before, from) = relays.split_at(turn * count % relays.len().max(1));
     from.iter().chain(before).take(count)
 }
-
-/// Takes relays from both ends in turn. The nearest give the best paths, but are often behind the
-/// same NAT as this host, and reach no more than it does.
-pub fn near_and_far<T: Copy>(nearest_first: &[T]) -> Vec<T> {
-    let pairs = nearest_first.iter().zip(nearest_first.iter().rev());
-    let mixed = pairs.flat_map(|(near, far)| [*near, *far]);
-    mixed.take(nearest_first.len()).collect()
-}

@@ -29,14 +29,6 @@ impl Window {
         self.highest
     }
 
-    /// Accepts no number up to `last` any more.
-    pub fn refuse_up_to(&mut self, last: u64) {
-        let oldest = self.highest.saturating_sub(WINDOW - 1);
-        for number in oldest..=last.min(self.highest) {
-            self.insert(number);
-        }
-    }
-
     /// Whether a packet with this number is new.
     pub fn is_new(&self, number: u64) -> bool {
         number > self.highest

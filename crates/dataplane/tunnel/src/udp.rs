@@ -115,14 +115,10 @@ impl Udp {
         }
     }
 
-    /// Without fragments, datagrams are sent whole or not at all, whatever ICMP has said about their path.
-    pub fn allow_fragments(&self, is_allowed: bool) -> io::Result<()> {
-        // IPv6 has the same values.
-        let mode = if is_allowed {
-            libc::IP_PMTUDISC_WANT
-        } else {
-            libc::IP_PMTUDISC_PROBE
-        };
+    /// Has datagrams sent whole or not at all, whatever ICMP has said about their path.
+    pub fn forbid_fragments(&self) -> io::Result<()> {
+        // IPv6 has the same value.
+        let mode = libc::IP_PMTUDISC_PROBE;
         if self.v6 {
             set_option(&self.socket, libc::SOL_IPV6, libc::IPV6_MTU_DISCOVER, mode)?;
         }

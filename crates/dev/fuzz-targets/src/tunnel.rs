@@ -141,12 +141,7 @@ pub fn mesh(data: &[u8]) {
             tag: 0,
             secret: vec![7; 32],
         };
-        let older = Vec::new();
-        Framing::Mesh(Mesh {
-            hosts,
-            password,
-            older,
-        })
+        Framing::Mesh(Mesh { hosts, password })
     });
     exchange(&mut own, &mut other);
     let first = other.seal_data(OWN, b"data", 1).unwrap();

@@ -1,4 +1,4 @@
-//! The questions that a host answers from protocol 3 on. It answers its own in the same way.
+//! The questions that a host answers. It answers its own in the same way.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

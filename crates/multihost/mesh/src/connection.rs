@@ -1,12 +1,11 @@
 //! Messages between two hosts over TLS: a length, and JSON.
 //!
-//! Unknown fields and unknown kinds of messages are ignored. [`Hello::protocol`] says which kinds a
-//! host answers.
+//! Unknown fields and unknown kinds of messages are ignored. A host with an earlier [`Hello::protocol`] is refused.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::{SinkExt as _, StreamExt as _};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -16,11 +15,11 @@ use tokio_util::bytes::Bytes;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use crate::address::HostId;
-use crate::handshake::{Stream, Tls, export};
+use crate::handshake::{Refusal, Stream, Tls};
 use crate::member::Wanted;
 use crate::records::Records;
 
-/// The version of the protocol. In 2 the daemons make the packet keys, and in 3 the tunnels.
+/// The version of the protocol.
 pub const PROTOCOL: u32 = 3;
 /// Longest message. The records of a thousand hosts and networks need a tenth of it.
 const MAX_MESSAGE: usize = 16 << 20;
@@ -32,7 +31,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(12);
 pub enum Message {
     /// The first message of both sides.
     Hello(Hello),
-    /// Instead of `Hello`, with the reason.
+    /// Instead of `Hello`, with the reason. The receiver takes itself for removed from the mesh.
     Refused(String),
     /// Records that the receiver does not have yet; empty as a sign of life.
     Records(Records),
@@ -73,20 +72,13 @@ impl Message {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Hello {
     /// The newest version of the protocol that the sender speaks.
-    #[serde(default = "first_protocol")]
     pub protocol: u32,
-    /// The connection is only for a new packet key. This is the generation of the sender's last.
-    pub key_generation: Option<u64>,
     pub id: HostId,
     /// See [`crate::records::Host::started`].
     pub started: u64,
     pub name: String,
     /// Address by which the sender reaches the receiver, or sees it.
     pub your_address: SocketAddr,
-}
-
-fn first_protocol() -> u32 {
-    1
 }
 
 pub struct Connection {
@@ -104,11 +96,6 @@ impl Connection {
     pub async fn accept(stream: TcpStream, tls: &Tls) -> Result<Self> {
         let stream = timeout(CONNECT_TIMEOUT, tls.accept(stream)).await;
         Ok(Self::new(stream.context("no answer")??))
-    }
-
-    /// A secret for packet keys, which only the two ends of this connection know.
-    pub fn packet_secret(&self) -> Result<[u8; 32]> {
-        export(self.frames.get_ref(), "packets")
     }
 
     fn new(stream: Stream) -> Self {
@@ -136,34 +123,64 @@ impl Connection {
             let Some(frame) = frame else {
                 bail!("the host has closed the connection");
             };
-            if let Some(message) = Message::decode(&frame?)? {
-                return Ok(message);
+            let Some(message) = Message::decode(&frame?)? else {
+                continue;
+            };
+            if let Message::Hello(hello) = &message {
+                ensure!(hello.protocol >= PROTOCOL, Refusal::TooOld);
             }
+            return Ok(message);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
+    use serde_json::json;
+
     use super::*;
     use crate::handshake::tests::{listen, tls};
 
-    #[tokio::test]
-    async fn unknown_messages_and_fields_do_not_end_a_connection() {
+    /// Returns a connection on which these messages have been sent, and its other end.
+    async fn receiving(messages: &[&str]) -> [Connection; 2] {
         let ((listener, address), tls) = (listen().await, tls(1));
         let accept = async { Connection::accept(listener.accept().await?.0, &tls).await };
         let (here, there) = tokio::join!(accept, Connection::connect(address, &tls));
-        let (mut here, mut there) = (here.unwrap(), there.unwrap());
-        for message in [
+        let mut there = there.unwrap();
+        for message in messages {
+            let frame = Bytes::copy_from_slice(message.as_bytes());
+            there.frames.send(frame).await.unwrap();
+        }
+        [here.unwrap(), there]
+    }
+
+    fn hello(protocol: u32) -> String {
+        let hello = json!({"protocol": protocol, "id": 7, "started": 1, "name": "h",
+                           "your_address": "192.0.2.1:1", "key_generation": 2});
+        json!({"Hello": hello}).to_string()
+    }
+
+    #[tokio::test]
+    async fn unknown_messages_and_fields_do_not_end_a_connection() {
+        let [mut here, _there] = receiving(&[
             r#""Dance""#,
             r#"{"Sing":{"loud":true}}"#,
-            r#"{"Hello":{"id":7,"started":1,"name":"h","your_address":"192.0.2.1:1","mood":2}}"#,
+            &hello(PROTOCOL),
             r#"{"Give":"damaged"}"#,
-        ] {
-            there.frames.send(Bytes::from(message)).await.unwrap();
-        }
-        let hello = here.receive().await.unwrap();
-        assert!(matches!(hello, Message::Hello(Hello { protocol: 1, .. })));
+        ])
+        .await;
+        assert_matches!(here.receive().await, Ok(Message::Hello(_)));
         assert!(here.receive().await.is_err());
+    }
+
+    #[tokio::test]
+    async fn only_a_host_with_an_earlier_protocol_is_refused() {
+        let [mut here, _there] = receiving(&[&hello(PROTOCOL + 1), &hello(PROTOCOL - 1)]).await;
+        assert_matches!(here.receive().await, Ok(Message::Hello(_)));
+        let error = here.receive().await.unwrap_err();
+        assert_eq!(error.downcast_ref(), Some(&Refusal::TooOld));
+        assert!(error.to_string().contains("through each release"));
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::{Clients, Limit, Strangers};
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use retry::Backoff;
@@ -115,11 +115,7 @@ async fn serve(node: &Arc<Node>, mut connection: Connection, from: SocketAddr) -
         let reason = "this host has been removed from the mesh".to_owned();
         return connection.send(&Message::Refused(reason)).await;
     }
-    let hello = node.hello(from);
-    if peer.key_generation.is_some() {
-        return node.older_hosts.answer(connection, hello, &peer).await;
-    }
-    connection.send(&Message::Hello(hello)).await?;
+    connection.send(&Message::Hello(node.hello(from))).await?;
     // Behind a NAT, the others know this host by another address than it does itself.
     let _contact = node.add_contact(&peer, Direction::Incoming);
     exchange(node, connection, &peer).await
@@ -203,8 +199,6 @@ pub async fn consult<T: DeserializeOwned>(
     let reply = if host == node.id {
         answer(node, host, question).await
     } else {
-        let is_current = node.records().takes_questions(host);
-        ensure!(is_current, "it runs an older release");
         request(node, host, &Message::Ask(question)).await?
     };
     Ok(serde_json::from_value(reply.map_err(anyhow::Error::msg)?)?)
@@ -299,7 +293,7 @@ pub async fn follow_named(node: Arc<Node>, host: String) {
     }
 }
 
-/// Keeps connections to all other members, through the tunnel, and packet keys with them.
+/// Keeps connections to all other members, through the tunnel.
 pub async fn follow_members(node: Arc<Node>) {
     let mut records = node.follow_records();
     let mut tasks = JoinSet::new();
@@ -321,11 +315,7 @@ pub async fn follow_members(node: Arc<Node>) {
         });
         for ((id, number), name) in members {
             followed.entry((id, number)).or_insert_with(|| {
-                let connection = follow_member(node.clone(), id, number, name);
-                let hello = node.hello((address(number), PORT).into());
-                let node = node.clone();
-                let keys = async move { node.older_hosts.keep_fresh(&node.tls, hello, id).await };
-                tasks.spawn(boxed::future(async { tokio::join!(keys, connection) }))
+                tasks.spawn(boxed::future(follow_member(node.clone(), id, number, name)))
             });
         }
         while tasks.try_join_next().is_some() {}

@@ -163,9 +163,7 @@ impl ControlPlane for MeshControlPlane {
         request.plan(&node.records(), MTU)?;
         // Hosts that create a network of one name at the same time all ask the same host.
         let records = node.records();
-        let first = records
-            .members()
-            .find(|(id, _)| hosts.contains(id) && records.takes_questions(*id));
+        let first = records.members().find(|(id, _)| hosts.contains(id));
         let question = Question::Create(Box::new(request), hosts);
         let mut created =
             consult::<Option<String>>(&node, first.map_or(node.id, |(id, _)| id), &question).await;

@@ -93,7 +93,6 @@ impl DataPath {
             last_error = error;
             tokio::select! {
                 changed = records.changed() => if changed.is_err() { return },
-                () = self.node.older_hosts.new_key.notified() => {}
                 () = sleep(INTERVAL) => {}
             }
         }
@@ -154,7 +153,7 @@ impl DataPath {
     ) -> Result<()> {
         let status = self
             .tunnel
-            .configure(Some(self.tunnel_config(own, records)?))
+            .configure(Some(self.tunnel_config(own, records)))
             .await?;
         let has_key = |peer: &PeerStatus| {
             peer.path
@@ -166,13 +165,10 @@ impl DataPath {
             .into_iter()
             .filter(|peer| peer.endpoint.is_some() && has_key(peer));
         current.peers = reached.map(|peer| (peer.address, peer)).collect();
-        self.node
-            .older_hosts
-            .observe(records, status.older, &mut current.peers);
         Ok(())
     }
 
-    fn tunnel_config(&self, own: Ipv4Addr, records: &Records) -> Result<tunnel::Config> {
+    fn tunnel_config(&self, own: Ipv4Addr, records: &Records) -> tunnel::Config {
         let node = &self.node;
         let mut hosts =
             tunnel::Swarm::alone(own, node.private_key.clone(), self.counter.clone(), PORT);
@@ -180,13 +176,14 @@ impl DataPath {
             .excluded_interfaces
             .clone_from(&self.excluded_interfaces);
         for (id, host) in records.members() {
-            let Some((tunnel, public_key)) = host.tunnel().zip(host.public_key) else {
+            let Some(public_key) = host.public_key else {
                 continue;
             };
+            let is_open = host.tunnel.as_ref().is_some_and(|tunnel| tunnel.is_open);
             // Any host may be the only one that reaches two others.
-            let relay_rank = Some(u32::from(!tunnel.is_open));
+            let relay_rank = Some(u32::from(!is_open));
             if id == node.id {
-                hosts.accepts_tcp = tunnel.is_open;
+                hosts.accepts_tcp = is_open;
                 hosts.relay_rank = relay_rank;
                 continue;
             }
@@ -196,11 +193,11 @@ impl DataPath {
                 address: address(host.number),
                 public_key,
                 endpoints: host.endpoints.clone(),
-                accepts_tcp: tunnel.is_open,
+                accepts_tcp: is_open,
                 relay_rank,
             });
         }
-        Ok(tunnel::Config {
+        tunnel::Config {
             device: tunnel::device::NAME.into(),
             netns: None,
             listen: SocketAddr::new([0; 16].into(), PORT),
@@ -211,13 +208,8 @@ impl DataPath {
                     tag: 0,
                     secret: node.secret.key::<32>("tunnel").into(),
                 },
-                older: node.older_hosts.peers(
-                    (node.id, &node.private_key),
-                    &node.secret,
-                    records,
-                )?,
             }),
-        })
+        }
     }
 
     /// A host is open if another has connected to its public address, or if nobody sees it behind a NAT that forwards nothing.

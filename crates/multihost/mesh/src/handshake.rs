@@ -35,8 +35,8 @@ pub enum Refusal {
     #[error("it has another mesh password")]
     OtherPassword,
     #[error(
-        "it runs Pontoon 0.2.0, which exposes the password to guessing: upgrade it. \
-         A mesh stays connected only if all its hosts go through 0.4.0 first"
+        "its release of Pontoon is too old for this mesh: upgrade it. \
+         A mesh stays connected only if all its hosts go through each release, one after the other"
     )]
     TooOld,
 }
@@ -62,10 +62,6 @@ impl Tls {
 
     pub async fn connect(&self, address: SocketAddr) -> Result<Stream> {
         let mut stream = open(address, &self.client).await?;
-        ensure!(
-            stream.get_ref().1.alpn_protocol() == Some(ALPN),
-            Refusal::TooOld
-        );
         let [client, server] = self.proofs(&stream)?;
         send_proof(&mut stream, &client).await?;
         if !receive_proof(&mut stream, &server).await? {
@@ -79,9 +75,7 @@ impl Tls {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let hello = start.client_hello();
         let is_host = hello.server_name() == Some(SERVER_NAME);
-        let is_current = hello.alpn().into_iter().flatten().any(|name| name == ALPN);
         ensure!(is_host, "it is not a mesh host");
-        ensure!(is_current, Refusal::TooOld);
         let mut stream = start.into_stream(self.server.clone()).await?.into();
         let [client, server] = self.proofs(&stream)?;
         if !receive_proof(&mut stream, &client).await? {
@@ -94,15 +88,14 @@ impl Tls {
 
     /// The proofs of client and server. They are useless in any other connection.
     fn proofs(&self, stream: &Stream) -> Result<[[u8; 32]; 2]> {
-        let secret = self.secret.mix(&export(stream, "proof")?);
+        let secret = self.secret.mix(&export(stream)?);
         Ok(["client", "server"].map(|side| secret.key(side)))
     }
 }
 
 /// A secret that only the two ends of this connection know (RFC 8446, 7.5).
-pub fn export(stream: &Stream, purpose: &str) -> Result<[u8; 32]> {
-    let label = format!("EXPORTER-pontoon-mesh {purpose}");
-    let label = label.as_bytes();
+fn export(stream: &Stream) -> Result<[u8; 32]> {
+    let label = b"EXPORTER-pontoon-mesh proof";
     Ok(match stream {
         TlsStream::Client(tls) => tls.get_ref().1.export_keying_material([0; 32], label, None),
         TlsStream::Server(tls) => tls.get_ref().1.export_keying_material([0; 32], label, None),
@@ -193,7 +186,6 @@ impl ServerCertVerifier for AnyCertificate {
 #[cfg(test)]
 pub mod tests {
     use tokio::net::TcpListener;
-    use tokio_rustls::TlsAcceptor;
 
     use super::*;
 
@@ -226,7 +218,7 @@ pub mod tests {
         let client = tls(1);
         for _ in 0..2 {
             let (server, client) = serve(1, async |at| client.connect(at).await).await;
-            let [server, client] = [server, client].map(|end| export(&end.unwrap(), "x").unwrap());
+            let [server, client] = [server, client].map(|end| export(&end.unwrap()).unwrap());
             assert_eq!(server, client);
             exported.push(server);
         }
@@ -251,22 +243,5 @@ pub mod tests {
         })
         .await;
         assert_eq!(answer, [0; 32]);
-    }
-
-    #[tokio::test]
-    async fn a_host_without_alpn_is_refused_with_the_release_to_go_through() {
-        let mut old_client = ClientConfig::clone(&tls(1).client);
-        old_client.alpn_protocols.clear();
-        let (server, _) = serve(1, async |at| open(at, &old_client.into()).await).await;
-        assert_eq!(server.unwrap_err().downcast_ref(), Some(&Refusal::TooOld));
-
-        let mut old_server = ServerConfig::clone(&tls(1).server);
-        old_server.alpn_protocols.clear();
-        let (listener, address) = listen().await;
-        let acceptor = TlsAcceptor::from(Arc::new(old_server));
-        let accept = async { acceptor.accept(listener.accept().await.unwrap().0).await };
-        let client = tls(1);
-        let (_, client) = tokio::join!(accept, client.connect(address));
-        assert_eq!(client.unwrap_err().downcast_ref(), Some(&Refusal::TooOld));
     }
 }

@@ -34,7 +34,6 @@
 //!   before `connections.rs` tells the others.
 //! * **A container's address**: `attach` in `control_plane.rs`, then `search.rs` and `allocate` in `member.rs`. If
 //!   none is free, `ask` in `connections.rs` reaches `give` in another host's `member.rs`.
-//! * **Hosts of 0.3.0 and 0.4.0** get their packet keys from `older_hosts/`.
 //!
 //! # What it does not do
 //!
@@ -63,7 +62,6 @@ mod mesh;
 mod new_network;
 mod node;
 mod offsets;
-mod older_hosts;
 mod password;
 mod records;
 mod reports;

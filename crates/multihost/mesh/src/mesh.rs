@@ -44,8 +44,6 @@ pub struct Config {
     /// Hosts to join the mesh through: names or addresses, with or without a port.
     pub hosts: Vec<String>,
     pub password_file: PathBuf,
-    /// Keeps the packet keys for older hosts while the daemon restarts. It belongs on a file system in memory.
-    pub key_file: PathBuf,
     /// See [`tunnel::Swarm::excluded_interfaces`].
     pub excluded_interfaces: Vec<String>,
     pub tunnel: tunnel::Supervisor,
@@ -89,7 +87,6 @@ impl Mesh {
         let around = Surroundings {
             dir: config.dir,
             hosts: config.hosts,
-            key_file: config.key_file,
             excluded_interfaces: config.excluded_interfaces,
             secret,
             machine: Machine::read(Path::new("/")),
@@ -242,8 +239,7 @@ impl Mesh {
         let Running {
             node, data_path, ..
         } = self.running()?;
-        let mut connected = node.connected();
-        connected.retain(|id| node.records().takes_questions(*id));
+        let connected = node.connected();
         let answered = timeout(FAREWELL, any_answers(&node, connected.clone())).await;
         // Otherwise this host would join as a new one.
         self.task.lock().await.shutdown().await;

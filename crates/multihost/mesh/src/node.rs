@@ -15,7 +15,6 @@ use crate::handshake::Tls;
 use crate::local::Local;
 use crate::machine::Machine;
 use crate::member::{Member, Standing};
-use crate::older_hosts::OlderHosts;
 use crate::records::{Host, Records};
 use crate::secret::{HostKey, Secret};
 use crate::state_file::{self, Identity};
@@ -25,7 +24,6 @@ pub struct Node {
     pub secret: Secret,
     pub private_key: HostKey,
     pub tls: Tls,
-    pub older_hosts: OlderHosts,
     pub local: Arc<Local>,
     dir: PathBuf,
     machine: Machine,
@@ -57,7 +55,6 @@ impl Node {
         member: Member,
         secret: &Secret,
         private_key: HostKey,
-        older_hosts: OlderHosts,
         local: Arc<Local>,
     ) -> Result<Self> {
         let (records, _) = watch::channel(Arc::new(member.records().clone()));
@@ -65,7 +62,6 @@ impl Node {
             id: member.id(),
             tls: Tls::new(secret)?,
             private_key,
-            older_hosts,
             local,
             secret: secret.clone(),
             dir,
@@ -105,7 +101,6 @@ impl Node {
         let own = self.own_record();
         Hello {
             protocol: PROTOCOL,
-            key_generation: None,
             id: self.id,
             started: own.started,
             name: own.name,

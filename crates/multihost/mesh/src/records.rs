@@ -35,22 +35,21 @@ pub struct Host {
     pub number: u16,
     /// Where its tunnel may be reached.
     pub endpoints: BTreeSet<SocketAddr>,
-    /// Hosts of protocol 1 have none, and drop it from the records that they pass on. New fields go
-    /// last, so that all releases choose the same of two records.
+    /// Records that 0.2.0 or earlier has stored have none. New fields go last, so that all releases choose the same of two records.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public_key: Option<PublicKey>,
-    /// See [`Self::tunnel`].
+    /// Records that 0.4.0 or earlier has stored have none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tunnel: Option<Tunnel>,
     #[serde(flatten)]
     pub unknown: UnknownFields,
 }
 
-/// The statement that a host's tunnel agrees on keys itself, as it does from protocol 3 on.
+/// How other hosts can reach a host's tunnel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tunnel {
-    /// The daemon that says so, as in [`Host::started`].
+    /// The same as [`Host::started`]. Otherwise 0.6.0 takes the host for one of an earlier protocol.
     pub started: u64,
     /// The host has no NAT, or one that forwards its port.
     pub is_open: bool,
@@ -58,15 +57,6 @@ pub struct Tunnel {
     pub dialled_at: Option<IpAddr>,
     #[serde(flatten)]
     pub unknown: UnknownFields,
-}
-
-impl Host {
-    /// Returns `None` for an older release. After a downgrade, that keeps the field without knowing it.
-    pub fn tunnel(&self) -> Option<&Tunnel> {
-        self.tunnel
-            .as_ref()
-            .filter(|tunnel| tunnel.started == self.started)
-    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -212,11 +202,6 @@ impl Records {
             true => format!("{}-{:.8}", own.name, own.id),
             false => own.name.clone(),
         }
-    }
-
-    /// Whether a host speaks protocol 3.
-    pub fn takes_questions(&self, id: HostId) -> bool {
-        self.hosts.get(&id).and_then(Host::tunnel).is_some()
     }
 
     /// Finds a network by its name, its id, or a unique beginning of its id.

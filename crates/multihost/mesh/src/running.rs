@@ -18,7 +18,6 @@ use crate::local::Local;
 use crate::machine::Machine;
 use crate::member::Member;
 use crate::node::Node;
-use crate::older_hosts::OlderHosts;
 use crate::secret::Secret;
 use crate::state_file::Identity;
 use crate::{connections, maintenance};
@@ -27,8 +26,6 @@ use crate::{connections, maintenance};
 pub struct Surroundings {
     /// `<data-root>/mesh`
     pub dir: PathBuf,
-    /// See [`crate::Config::key_file`].
-    pub key_file: PathBuf,
     /// Hosts to join the mesh through, each with its port.
     pub hosts: Vec<String>,
     pub excluded_interfaces: Vec<String>,
@@ -58,14 +55,12 @@ impl Running {
         add_containers(&mut member, networks).await;
         let (dir, key) = (around.dir.clone(), identity.private_key);
         let public_key = key.public()?;
-        let older_hosts = OlderHosts::load(around.key_file.clone(), public_key);
         let node = Arc::new(Node::new(
             dir,
             around.machine.clone(),
             member,
             &around.secret,
             key,
-            older_hosts,
             around.local.clone(),
         )?);
         let random = rand::random();

@@ -16,7 +16,7 @@ use crate::secret::HostKey;
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Identity {
     pub id: HostId,
-    /// Hosts of protocol 1 have none.
+    /// The files of 0.2.0 and earlier have none.
     #[serde(default = "new_key")]
     pub private_key: HostKey,
     pub records: Records,

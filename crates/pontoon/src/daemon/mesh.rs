@@ -18,7 +18,6 @@ pub async fn start(
     stand_in: &stand_in::StandIn,
 ) -> Result<Option<Mesh>> {
     let socket = settings.exec_root.join("mesh.sock");
-    let key_file = settings.exec_root.join("mesh-keys.json");
     let arguments = logging::process_arguments("tunnel", &settings.log_level, settings.log_json);
     let Some(wanted) = &settings.mesh else {
         if socket.exists() {
@@ -28,7 +27,6 @@ pub async fn start(
                 .await;
             stopped.context("cannot stop the tunnel to the hosts of a former mesh")?;
             networks.set_vtep(None).await;
-            let _ = std::fs::remove_file(&key_file);
             std::fs::remove_file(&socket)?;
         }
         return Ok(None);
@@ -41,7 +39,6 @@ pub async fn start(
         dir: settings.data_root.join("mesh"),
         hosts: wanted.hosts.clone(),
         password_file: wanted.password_file.clone(),
-        key_file,
         excluded_interfaces: settings.tunnel_excluded_interfaces.clone(),
         tunnel: tunnel::supervise(socket, arguments),
         stand_in: stand_in.clone(),

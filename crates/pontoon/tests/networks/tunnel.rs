@@ -136,7 +136,6 @@ fn mesh(own: usize, hosts: &[Host], password: u8) -> Config {
             tag: 0,
             secret: vec![password; 32],
         },
-        older: Vec::new(),
     };
     config(4500, Framing::Mesh(mesh))
 }

@@ -139,19 +139,8 @@ fn mesh_of_0_2_0_forms_again_once_its_hosts_are_upgraded() {
     let log = || std::fs::read_to_string(h1.log()).unwrap();
     assert!(log().contains("has fewer than 12 characters"));
 
-    // That release sends no ALPN.
-    let answer = h2.sh(&format!(
-        "timeout 10 openssl s_client -servername pontoon-mesh -connect {}:6783 </dev/null",
-        h1.addr
-    ));
-    assert!(answer.stdout.contains("no peer certificate"), "{answer:?}");
-    wait_until(5, "the log has the reason", || {
-        log().contains("go through 0.4.0")
-    });
-
     start(h2, &binary(), &flags2).unwrap();
     eventually_eq(20, "session".into(), || field(h1, h2, "Keys"));
-    assert!(!h1.dir().join("exec/mesh-keys.json").exists());
     h1.ok("ping -c 1 -W 5 240.67.0.2");
     lab.assert_clean_except(|error| error.contains("needs at least 12 characters"));
 }

@@ -195,7 +195,6 @@ impl DockerEsp {
         });
         Status {
             tcp_error: None,
-            older: Vec::new(),
             key: None,
             peers: peers.collect(),
         }

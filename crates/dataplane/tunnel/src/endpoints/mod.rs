@@ -1,13 +1,12 @@
 //! Which address to send a peer's packets to: a core without I/O.
 //!
-//! A path is an address: the peer's own, or that of another host, which passes the packets on. An address is only used once
-//! the peer has answered a ping there, so a wrong or forged one does no harm. Pings go to
+//! An address is only used once the peer has answered a ping there, so a wrong or forged one does no harm. In an encrypted overlay
+//! network, pings go to
 //!
 //! * the address in use, every three seconds, which is also the keepalive for NAT;
-//! * all other addresses of the peer while none of its own is in use;
-//! * some hosts that could pass packets on, while no address answers.
+//! * all other addresses of the peer while that one does not answer.
 //!
-//! Encrypted networks and mesh protocol 2 use this schedule. `lazy` has the one for `anywhere` and mesh protocol 3.
+//! `lazy` has the schedule for `anywhere` and meshes, whose paths can also lead through a relay.
 
 mod demand;
 pub mod lazy;
@@ -20,7 +19,6 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::relays;
 use crate::wire::Endpoint;
 use demand::Demand;
 
@@ -28,8 +26,8 @@ const PING_EVERY: Duration = Duration::from_secs(3);
 /// An answer that takes longer is taken for lost.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// Without an answer for so long, an address is given up even if there is no other.
-pub const DEAD_AFTER: Duration = Duration::from_secs(10);
-/// Addresses that were learned from packets, and hosts that could pass packets on.
+const DEAD_AFTER: Duration = Duration::from_secs(10);
+/// Addresses that were learned from packets.
 const MAX_LEARNED: usize = 8;
 const MAX_UNANSWERED: usize = 8;
 /// A swarm repeats its pings four times as often.
@@ -39,10 +37,10 @@ const MAX_UNANSWERED_LAZY: usize = 4 * MAX_UNANSWERED;
 pub struct Paths {
     paths: BTreeMap<Route, PathState>,
     current: Option<Route>,
-    /// Since when a path is being looked for.
-    search: Option<Instant>,
     /// The schedule is that of a swarm. Only that uses the following fields.
     is_lazy: bool,
+    /// Since when a path is being looked for.
+    search: Option<Instant>,
     pub demand: Demand,
     /// See [`Self::link`].
     link: Option<Route>,
@@ -63,7 +61,6 @@ pub enum Rank {
 /// Identifies a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Route {
-    /// In a mesh, whose pings do not name their relay, this can be a relay's endpoint.
     At(Endpoint),
     /// Over the link to the relay with this virtual address.
     Via(Ipv4Addr),
@@ -94,7 +91,7 @@ impl From<SocketAddr> for Route {
 /// Why an address is known, from the weakest evidence that it is the peer's own to the strongest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
-    /// Another host's address, which may pass packets on.
+    /// The path leads through another host.
     Relay,
     /// The peer sent a packet from there.
     #[default]
@@ -232,16 +229,12 @@ impl Paths {
 
     /// Handles a ping of the peer, which came from this address. If that is new, the next [`Self::poll`] tries it, and checks
     /// the current address, which the peer may have left. Returns whether to poll at once.
-    pub fn handle_ping(&mut self, from: SocketAddr, is_relay: bool) -> bool {
+    pub fn handle_ping(&mut self, from: SocketAddr) -> bool {
         let from = Route::from(from);
         if let Some(path) = self.paths.get_mut(&from) {
             // The peer may only now have learned of this host: an earlier ping was in vain.
             let is_waiting = self.current.is_none();
             path.pinged = path.pinged.filter(|_| !is_waiting);
-            // The other host may not have been known when the first ping came through it.
-            if is_relay {
-                path.origin = Origin::Relay;
-            }
             return is_waiting;
         }
         let learned = self
@@ -251,33 +244,26 @@ impl Paths {
         if learned.count() >= MAX_LEARNED {
             return false;
         }
-        let origin = if is_relay {
-            Origin::Relay
-        } else {
-            Origin::Learned
-        };
-        self.paths.entry(from).or_default().origin = origin;
+        self.paths.entry(from).or_default();
         self.check_current();
         true
     }
 
     /// Handles a new packet with data. If that comes from another address than the current one, the peer may have moved: both
-    /// are pinged, and the packets' address is taken as soon as only that has answered. Returns whether to poll at once; `None` if the
-    /// address is unknown.
-    pub fn handle_data(&mut self, now: Instant, from: SocketAddr) -> Option<bool> {
-        let from = Route::from(from);
-        if self.current == Some(from) {
-            return Some(false);
+    /// are pinged, and the packets' address is taken as soon as only that has answered. Returns whether to poll at once.
+    pub fn handle_data(&mut self, now: Instant, from: SocketAddr) -> bool {
+        let route = Route::from(from);
+        if self.current == Some(route) {
+            return false;
         }
         let current = self.current.and_then(|at| self.paths.get(&at));
         let is_overdue = current.is_some_and(|path| path.is_overdue(now));
-        let path = self.paths.get_mut(&from)?;
-        if path.origin == Origin::Relay {
-            return Some(false);
-        }
+        let Some(path) = self.paths.get_mut(&route) else {
+            return self.handle_ping(from);
+        };
         if is_overdue && path.is_good(now) {
-            self.current = Some(from);
-            return Some(false);
+            self.current = Some(route);
+            return false;
         }
         let is_due = path
             .pinged
@@ -286,7 +272,7 @@ impl Paths {
         if is_due {
             self.check_current();
         }
-        Some(is_due)
+        is_due
     }
 
     /// Has the next [`Self::poll`] ping the current address.
@@ -299,14 +285,9 @@ impl Paths {
 
     /// Whether the peer has answered at this address lately.
     pub fn is_alive(&self, now: Instant, route: Route) -> bool {
-        let is_alive = if self.is_lazy {
-            PathState::is_usable
-        } else {
-            PathState::is_alive
-        };
         self.paths
             .get(&route)
-            .is_some_and(|path| is_alive(path, now))
+            .is_some_and(|path| path.is_usable(now))
     }
 
     /// Notes that a ping with this number has been sent.
@@ -355,29 +336,9 @@ impl Paths {
         Some((route, path))
     }
 
-    /// Chooses an address and returns those to ping now. Call it about once a second. `relays` are hosts that could pass
-    /// packets on, the best first.
-    pub fn poll(&mut self, now: Instant, relays: &[Route]) -> Vec<SocketAddr> {
+    /// Chooses an address and returns those to ping now. Call it about once a second.
+    pub fn poll(&mut self, now: Instant) -> Vec<SocketAddr> {
         self.choose(now);
-        self.search = self.current.is_none().then(|| self.search.unwrap_or(now));
-        if let Some(since) = self.search
-            && !relays.is_empty()
-        {
-            let tried = || relays::in_turn(relays, MAX_LEARNED / 2, now - since);
-            self.paths.retain(|route, path| {
-                let is_silent = path
-                    .waiting_since
-                    .is_some_and(|at| now >= at + ANSWER_WITHIN);
-                path.origin != Origin::Relay || !is_silent || tried().any(|relay| relay == route)
-            });
-            for relay in tried() {
-                let unknown = PathState {
-                    origin: Origin::Relay,
-                    ..PathState::default()
-                };
-                self.paths.entry(*relay).or_insert(unknown);
-            }
-        }
         let current = self.current;
         // Forget what does not answer and can be learned again.
         self.paths.retain(|address, path| {
@@ -385,7 +346,7 @@ impl Paths {
             let recent = last.is_none_or(|at| now < at + DEAD_AFTER);
             path.origin == Origin::Configured || Some(*address) == current || recent
         });
-        let good = |path: &PathState| path.is_good(now) && path.origin != Origin::Relay;
+        let good = |path: &PathState| path.is_good(now);
         let satisfied = current.is_some_and(|address| self.paths.get(&address).is_some_and(good));
         let due = self.paths.iter().filter(|(address, path)| {
             let every = match path.waiting_since {
@@ -400,18 +361,17 @@ impl Paths {
             .collect()
     }
 
-    /// Keeps the current address while it is good and direct. Otherwise takes the best: direct before relayed, then the
-    /// shortest round trip.
+    /// Keeps the current address while it is good. Otherwise takes the one with the shortest round trip.
     fn choose(&mut self, now: Instant) {
         if self.is_lazy {
             return self.choose_by_rank(now);
         }
         let current = self.current.and_then(|address| self.paths.get(&address));
-        if current.is_some_and(|path| path.is_good(now) && path.origin != Origin::Relay) {
+        if current.is_some_and(|path| path.is_good(now)) {
             return;
         }
         let good = self.paths.iter().filter(|(_, path)| path.is_good(now));
-        let best = good.min_by_key(|(_, path)| (path.origin == Origin::Relay, path.round_trip));
+        let best = good.min_by_key(|(_, path)| path.round_trip);
         match best {
             Some((address, _)) => self.current = Some(*address),
             // One lost answer is no reason to stop sending.
@@ -432,10 +392,9 @@ mod tests {
     }
 
     /// Lets seconds pass in which pings to these hosts are answered, after as many milliseconds as the host's number.
-    fn pass(paths: &mut Paths, now: &mut Instant, seconds: u32, answering: &[u8], relays: &[u8]) {
-        let relays: Vec<_> = relays.iter().map(|host| address(*host).into()).collect();
+    fn pass(paths: &mut Paths, now: &mut Instant, seconds: u32, answering: &[u8]) {
         for _ in 0..seconds {
-            for (number, to) in (1..).zip(paths.poll(*now, &relays)) {
+            for (number, to) in (1..).zip(paths.poll(*now)) {
                 paths.pinged(*now, to, number);
                 let host = answering.iter().find(|host| address(**host) == to);
                 if let Some(host) = host {
@@ -447,10 +406,10 @@ mod tests {
         }
     }
 
-    fn current(paths: &Paths) -> Option<(SocketAddr, bool)> {
+    fn current(paths: &Paths) -> Option<SocketAddr> {
         paths
             .current()
-            .map(|current| (current.route.endpoint().unwrap().address(), current.relayed))
+            .map(|current| current.route.endpoint().unwrap().address())
     }
 
     #[test]
@@ -458,46 +417,23 @@ mod tests {
         let (mut paths, mut now) = (Paths::default(), Instant::now());
         paths.configure([address(3), address(2), address(1)]);
         assert_eq!(current(&paths), None);
-        pass(&mut paths, &mut now, 1, &[3, 2], &[]);
-        assert_eq!(current(&paths), Some((address(2), false)));
-        pass(&mut paths, &mut now, 9, &[3], &[]);
-        assert_eq!(current(&paths), Some((address(3), false)));
-        pass(&mut paths, &mut now, 12, &[], &[]);
+        pass(&mut paths, &mut now, 1, &[3, 2]);
+        assert_eq!(current(&paths), Some(address(2)));
+        pass(&mut paths, &mut now, 9, &[3]);
+        assert_eq!(current(&paths), Some(address(3)));
+        pass(&mut paths, &mut now, 12, &[]);
         assert_eq!(current(&paths), None);
-    }
-
-    #[test]
-    fn a_relay_is_used_until_the_peer_answers_itself() {
-        let (mut paths, mut now) = (Paths::default(), Instant::now());
-        paths.configure([address(1)]);
-        pass(&mut paths, &mut now, 3, &[8, 9], &[9, 8]);
-        assert_eq!(current(&paths), Some((address(8), true)));
-        pass(&mut paths, &mut now, 4, &[1, 8, 9], &[9, 8]);
-        assert_eq!(current(&paths), Some((address(1), false)));
-    }
-
-    #[test]
-    fn the_only_relay_that_reaches_the_peer_is_found_behind_nearer_ones() {
-        let hosts: Vec<u8> = (10..30).collect();
-        let relays = relays::near_and_far(&hosts);
-        for (relay, seconds) in hosts.iter().map(|host| (*host, 10)).chain([(29, 1)]) {
-            let mut paths = Paths::default();
-            paths.configure([address(1)]);
-            pass(&mut paths, &mut Instant::now(), seconds, &[relay], &relays);
-            assert_eq!(current(&paths), Some((address(relay), true)));
-            assert!(paths.paths.len() < MAX_LEARNED);
-        }
     }
 
     #[test]
     fn a_peer_that_moves_is_followed_within_seconds() {
         let (mut paths, mut now) = (Paths::default(), Instant::now());
         paths.configure([address(1)]);
-        pass(&mut paths, &mut now, 5, &[1], &[]);
-        assert!(paths.handle_ping(address(5), false));
-        assert!(!paths.handle_ping(address(5), false));
-        pass(&mut paths, &mut now, 3, &[5], &[]);
-        assert_eq!(current(&paths), Some((address(5), false)));
+        pass(&mut paths, &mut now, 5, &[1]);
+        assert!(paths.handle_ping(address(5)));
+        assert!(!paths.handle_ping(address(5)));
+        pass(&mut paths, &mut now, 3, &[5]);
+        assert_eq!(current(&paths), Some(address(5)));
     }
 
     #[test]
@@ -505,41 +441,50 @@ mod tests {
         for former_answers in [false, true] {
             let (mut paths, mut now) = (Paths::default(), Instant::now());
             paths.configure([address(1), address(5)]);
-            pass(&mut paths, &mut now, 5, &[1], &[]);
-            assert_eq!(paths.handle_data(now, address(9)), None);
-            assert_eq!(paths.handle_data(now, address(5)), Some(true));
+            pass(&mut paths, &mut now, 5, &[1]);
+            assert!(paths.handle_data(now, address(5)));
             let answering = if former_answers { &[1, 5][..] } else { &[5] };
-            pass(&mut paths, &mut now.clone(), 1, answering, &[]);
-            assert_eq!(paths.handle_data(now + SECOND / 5, address(5)), Some(false));
-            assert_eq!(current(&paths), Some((address(answering[0]), false)));
+            pass(&mut paths, &mut now.clone(), 1, answering);
+            assert!(!paths.handle_data(now + SECOND / 5, address(5)));
+            assert_eq!(current(&paths), Some(address(answering[0])));
         }
+    }
+
+    #[test]
+    fn an_unknown_address_that_sends_data_is_pinged_before_it_is_used() {
+        let (mut paths, mut now) = (Paths::default(), Instant::now());
+        paths.configure([address(1)]);
+        pass(&mut paths, &mut now, 5, &[1]);
+        assert!(paths.handle_data(now, address(9)));
+        assert_eq!(paths.poll(now), [address(1), address(9)]);
+        assert_eq!(current(&paths), Some(address(1)));
     }
 
     #[test]
     fn a_ping_of_the_peer_is_a_reason_to_try_again_at_once() {
         let (mut paths, now) = (Paths::default(), Instant::now());
         paths.configure([address(1)]);
-        assert_eq!(paths.poll(now, &[]), [address(1)]);
+        assert_eq!(paths.poll(now), [address(1)]);
         paths.pinged(now, address(1), 1);
-        assert!(paths.poll(now, &[]).is_empty());
-        assert!(paths.handle_ping(address(1), false));
-        assert_eq!(paths.poll(now, &[]), [address(1)]);
+        assert!(paths.poll(now).is_empty());
+        assert!(paths.handle_ping(address(1)));
+        assert_eq!(paths.poll(now), [address(1)]);
         paths.pinged(now, address(1), 2);
         assert!(paths.handle_answer(now, 1));
-        assert!(!paths.handle_ping(address(1), false));
+        assert!(!paths.handle_ping(address(1)));
     }
 
     #[test]
     fn a_forged_source_address_changes_nothing() {
         let (mut paths, mut now) = (Paths::default(), Instant::now());
         paths.configure([address(1)]);
-        pass(&mut paths, &mut now, 2, &[1], &[]);
+        pass(&mut paths, &mut now, 2, &[1]);
         for host in 10..200 {
-            paths.handle_ping(address(host), false);
+            paths.handle_ping(address(host));
         }
         assert!(paths.paths.len() <= 1 + MAX_LEARNED);
-        pass(&mut paths, &mut now, 15, &[1], &[]);
-        assert_eq!(current(&paths), Some((address(1), false)));
+        pass(&mut paths, &mut now, 15, &[1]);
+        assert_eq!(current(&paths), Some(address(1)));
         assert_eq!(paths.paths.len(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! Encrypted packets between hosts with virtual addresses.
+//! Encrypted packets between hosts.
 //!
 //! ```text
 //!   IP header (20)  data      becomes    SPI …  data  …  next header: the protocol         (transport mode)
@@ -7,33 +7,34 @@
 //!
 //! An ordinary IP header says nothing that the receiver does not know: the SPI stands for both addresses. So it is left out.
 //!
-//! In a mesh, an SPI consists of the numbers of the receiver and the sender. A packet for another host is passed on to that host as
+//! In a swarm or mesh, an SPI consists of the numbers of the receiver and the sender. A packet for another host is passed on to that host as
 //! it is, if its sender is a peer, too.
 
-pub mod older_mesh;
+mod overlay;
 mod swarm;
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 
 use crate::checksum::Sum;
-use crate::config::{self, KeyKind, KeyStatus, Status};
+use crate::config::{self, KeyKind, Status};
 use crate::counter::Counters;
 use crate::endpoints::Route;
-use crate::esp::{self, Esp, IPV4, Marks, Opened};
+use crate::esp::{Esp, IPV4, Marks, Opened};
 use crate::fragment;
 use crate::gso::{Checksums, segments};
 use crate::layout::{UDP, number};
 use crate::offload::Offload;
-use crate::peer::{Message, Next, Peer, PeerConfig, Reason};
+use crate::peer::{Peer, Reason};
 use crate::sys::fresh_random;
 use crate::waiting::{Origin, Packet, Waiting};
 use crate::wire::{Endpoint, Io};
+use overlay::Overlay;
 pub use swarm::{Swarm, TICK};
 
 pub const IP_HEADER: usize = 20;
@@ -46,20 +47,28 @@ pub struct EspUdp {
     address: Ipv4Addr,
     /// Whether packets between other hosts are passed on.
     relay: bool,
-    /// The TCP port of the daemons in mesh protocol 2. See [`KeyKind::Bootstrap`].
-    control_port: Option<u16>,
     pub counters: Arc<Counters>,
     vxlan_port: Option<u16>,
     peers: HashMap<Ipv4Addr, Arc<Peer>>,
-    /// The keys of packets to this host, with their senders.
-    openers: HashMap<u32, (Arc<Peer>, Vec<Opener>)>,
-    /// In an overlay: the tag of the key that encrypts, and since when it does.
-    key: Option<(u32, Instant)>,
     waiting: Arc<Waiting>,
     /// When the handover from a former process ends.
     handover: OnceLock<Instant>,
-    /// In a swarm, it has the keys and sends the pings.
-    pub swarm: Option<Box<Swarm>>,
+    protocol: Protocol,
+}
+
+/// The part that has the keys and sends the pings.
+enum Protocol {
+    Overlay(Overlay),
+    Swarm(Box<Swarm>),
+}
+
+/// The outcome of a packet.
+#[derive(Default)]
+pub struct Outcome {
+    /// Data for the device.
+    pub data: Option<Opened>,
+    /// Packets that wait for the sender can leave now.
+    pub opens_way: bool,
 }
 
 /// How a packet of the device is sent.
@@ -71,9 +80,6 @@ struct Sealing<'a> {
     room: usize,
 }
 
-/// A key that decrypts, and the position among the peer's keys of the one that answers.
-type Opener = (Esp, usize);
-
 impl EspUdp {
     /// `port` is that of the UDP socket.
     pub fn of_swarm(
@@ -83,97 +89,59 @@ impl EspUdp {
         vxlan_port: Option<u16>,
         former: Option<&Self>,
     ) -> Result<Self> {
-        let framing = Self::build(
-            config.address,
-            || Counters::without_limit(&config.counter).map(Arc::new),
-            std::iter::empty(),
-            vxlan_port,
-            former,
-        )?;
-        let former = former.and_then(|former| former.swarm.as_deref());
-        let swarm = Swarm::new(config, prologue, port, framing.counters.clone(), former)?;
+        let counters = match former {
+            Some(former) => former.counters.clone(),
+            None => Arc::new(Counters::without_limit(&config.counter)?),
+        };
+        let former_swarm = former.and_then(Self::swarm);
+        let swarm = Swarm::new(config, prologue, port, counters.clone(), former_swarm);
         Ok(Self {
+            address: config.address,
             relay: config.relay_rank.is_some(),
+            counters,
+            vxlan_port,
             peers: swarm.peers(),
-            swarm: Some(Box::new(swarm)),
-            ..framing
+            waiting: former.map_or_default(|former| former.waiting.clone()),
+            handover: former.map_or_default(|former| former.handover.clone()),
+            protocol: Protocol::Swarm(Box::new(swarm)),
         })
     }
 
-    /// Hosts with addresses of any kind, which all reach each other directly.
     pub fn of_overlay(
         config: &config::Overlay,
         vxlan_port: Option<u16>,
         former: Option<&Self>,
     ) -> Result<Self> {
-        let own = config.address;
-        let (Some(primary), keys) = (config.keys.first(), &config.keys) else {
-            bail!("there is no key");
-        };
-        let peers = config.hosts.iter().filter(|host| **host != own);
-        let peers = peers.map(|host| PeerConfig {
-            address: *host,
-            send: vec![(KeyKind::Shared, primary.association(own, *host))],
-            receive: keys
-                .iter()
-                .map(|key| (KeyKind::Shared, key.association(*host, own), 0))
-                .collect(),
-            endpoints: vec![(*host, config.port).into()],
-        });
-        let former_key = former.and_then(|former| former.key);
-        let same_key = former_key.filter(|(tag, _)| *tag == primary.tag);
-        Ok(Self {
-            key: same_key.or(Some((primary.tag, Instant::now()))),
-            ..Self::build(
-                own,
-                || Counters::open(&config.counter).map(Arc::new),
-                peers,
-                vxlan_port,
-                former,
-            )?
-        })
-    }
-
-    fn build(
-        address: Ipv4Addr,
-        open_counters: impl FnOnce() -> Result<Arc<Counters>>,
-        configs: impl Iterator<Item = PeerConfig>,
-        vxlan_port: Option<u16>,
-        former: Option<&Self>,
-    ) -> Result<Self> {
         let counters = match former {
             Some(former) => former.counters.clone(),
-            None => open_counters()?,
+            None => Arc::new(Counters::open(&config.counter)?),
         };
-        let (mut peers, mut openers) = (HashMap::new(), HashMap::new());
-        for config in configs {
-            let former = former.and_then(|former| former.peers.get(&config.address));
-            let former = former.map(Arc::as_ref);
-            let peer = Arc::new(Peer::new(&config, former, &counters)?);
-            for (kind, association, position) in &config.receive {
-                let entry = openers.entry(association.spi);
-                let (_, keys) = entry.or_insert_with(|| (peer.clone(), Vec::new()));
-                keys.push((Esp::of_kind(association, *kind)?, *position));
-            }
-            peers.insert(config.address, peer);
-        }
+        let former_overlay = former.and_then(|former| match &former.protocol {
+            Protocol::Overlay(overlay) => Some(overlay),
+            Protocol::Swarm(_) => None,
+        });
+        let overlay = Overlay::new(config, counters.clone(), former_overlay)?;
         Ok(Self {
-            address,
+            address: config.address,
             relay: false,
-            control_port: None,
-            vxlan_port,
-            swarm: None,
             counters,
-            peers,
-            openers,
-            key: None,
-            waiting: former.map_or_else(Arc::default, |former| former.waiting.clone()),
-            handover: former.map_or_else(OnceLock::new, |former| former.handover.clone()),
+            vxlan_port,
+            peers: overlay.peers(),
+            waiting: former.map_or_default(|former| former.waiting.clone()),
+            handover: OnceLock::new(),
+            protocol: Protocol::Overlay(overlay),
         })
     }
 
-    /// Continues the work of a process that has just stopped: until the peers have answered,
-    /// their packets are accepted, and those to pass on wait.
+    pub fn swarm(&self) -> Option<&Swarm> {
+        match &self.protocol {
+            Protocol::Swarm(swarm) => Some(swarm),
+            Protocol::Overlay(_) => None,
+        }
+    }
+
+    /// Continues the work of a process that has just stopped: packets to pass on wait until the
+    /// peers have answered.
     pub fn begin_handover(&self, now: Instant) {
         self.handover.get_or_init(|| now + HANDOVER);
     }
@@ -191,7 +159,7 @@ impl EspUdp {
             return;
         }
         let to = Ipv4Addr::from(*destination);
-        if let Some(swarm) = &self.swarm {
+        if let Some(swarm) = self.swarm() {
             let is_vxlan = packet[9] == UDP && number(packet, IP_HEADER + 2) == self.vxlan_port;
             swarm.handle_demand(to, is_vxlan, io);
         }
@@ -214,31 +182,34 @@ impl EspUdp {
         offload: &Offload,
         io: &mut Io,
     ) -> Option<()> {
-        let peer = self.peers.get(&to)?;
-        if let Some(swarm) = &self.swarm {
-            let way = swarm.way(to)?;
-            way.session.count_sent(packet.len());
-            let sealing = Sealing {
-                to: way.hop.endpoint,
-                key: &way.session.ciphers.sealer,
-                marks: Some(Marks {
-                    is_relayed: way.hop.is_relay,
-                    slot: way.session.terms.peer_slot,
-                }),
-                room: Esp::room_in(way.longest_datagram.into()),
-            };
-            let longest = sealing.room + packet.len() - self.payload(packet).0.len();
-            let offload = fragment::fit_segments(packet, *offload, longest);
-            self.seal(peer, packet, &offload, sealing, io);
-        } else {
-            let (to, key) = peer.route(self.is_control_packet(packet))?;
-            let sealing = Sealing {
-                to,
-                key,
-                marks: None,
-                room: usize::MAX,
-            };
-            self.seal(peer, packet, offload, sealing, io);
+        match &self.protocol {
+            Protocol::Swarm(swarm) => {
+                let peer = self.peers.get(&to)?;
+                let way = swarm.way(to)?;
+                way.session.count_sent(packet.len());
+                let sealing = Sealing {
+                    to: way.hop.endpoint,
+                    key: &way.session.ciphers.sealer,
+                    marks: Some(Marks {
+                        is_relayed: way.hop.is_relay,
+                        slot: way.session.terms.peer_slot,
+                    }),
+                    room: Esp::room_in(way.longest_datagram.into()),
+                };
+                let longest = sealing.room + packet.len() - self.payload(packet).0.len();
+                let offload = fragment::fit_segments(packet, *offload, longest);
+                self.seal(peer, packet, &offload, sealing, io);
+            }
+            Protocol::Overlay(overlay) => {
+                let (peer, to, key) = overlay.way(to)?;
+                let sealing = Sealing {
+                    to,
+                    key,
+                    marks: None,
+                    room: usize::MAX,
+                };
+                self.seal(peer, packet, offload, sealing, io);
+            }
         }
         Some(())
     }
@@ -349,10 +320,14 @@ impl EspUdp {
         io: &mut Io,
     ) -> Option<Range<usize>> {
         let packet = buffer.get_mut(datagram.clone())?;
-        let (sender, opened) = match &self.swarm {
-            Some(swarm) => self.open_in_swarm(swarm, packet, from, io)?,
-            None => self.open_with_given_keys(packet, from.address(), io)?,
+        let (sender, outcome) = match &self.protocol {
+            Protocol::Swarm(swarm) => self.receive_in_swarm(swarm, packet, from, io)?,
+            Protocol::Overlay(overlay) => overlay.receive(packet, from.address(), io)?,
         };
+        if outcome.opens_way {
+            self.send_waiting(io);
+        }
+        let opened = outcome.data?;
         let data = datagram.start + opened.data.start..datagram.start + opened.data.end;
         if opened.next_header == IPV4 {
             let inner = &buffer[data.clone()];
@@ -370,14 +345,14 @@ impl EspUdp {
         Some([[a, b, c, d].into(), [a, b, e, f].into()])
     }
 
-    /// Returns the sender and the data, if the packet has any for the device.
-    fn open_in_swarm(
+    /// Decrypts a packet in place and returns its sender, or passes it on.
+    fn receive_in_swarm(
         &self,
         swarm: &Swarm,
         packet: &mut [u8],
         from: Endpoint,
         io: &mut Io,
-    ) -> Option<(Ipv4Addr, Opened)> {
+    ) -> Option<(Ipv4Addr, Outcome)> {
         let [receiver, sender] = self.ends(packet)?;
         if receiver != self.address {
             if Marks::of(packet).is_relayed {
@@ -385,71 +360,7 @@ impl EspUdp {
             }
             return None;
         }
-        let outcome = swarm.receive(sender, packet, from, io);
-        if outcome.opens_way {
-            self.send_waiting(io);
-        }
-        Some((sender, outcome.data?))
-    }
-
-    /// The same with the keys of the daemon.
-    fn open_with_given_keys(
-        &self,
-        packet: &mut [u8],
-        from: SocketAddr,
-        io: &mut Io,
-    ) -> Option<(Ipv4Addr, Opened)> {
-        let now = io.now;
-        let spi = u32::from_be_bytes(*packet.first_chunk()?);
-        let Some((peer, openers)) = self.openers.get(&spi) else {
-            if let IpAddr::V4(host) = from.ip()
-                && let Some(peer) = self.peers.get(&host)
-            {
-                peer.count_dropped(Reason::UnknownKey);
-            }
-            self.pass_on(packet, from.into(), io);
-            return None;
-        };
-        let Some((kind, number)) = esp::kind_and_number(packet) else {
-            peer.count_dropped(Reason::UnknownKey);
-            return None;
-        };
-        let opened = open(openers, kind, packet);
-        let (opened, key) = opened.map_err(|reason| peer.count_dropped(reason)).ok()?;
-        let is_new = peer.accept(number, &opened, now, self.is_in_handover(now));
-        let payload = &packet[opened.data.clone()];
-        if opened.next_header == esp::NONE {
-            let message = Message {
-                bytes: payload,
-                number,
-                key,
-                from,
-                is_relayed: self.is_relay(peer, from),
-            };
-            match peer.handle_message(&message, &self.counters, io) {
-                Next::Nothing => {}
-                Next::Poll => peer.poll(&[], &self.counters, io),
-                Next::SendWaiting => self.send_waiting(io),
-            }
-            return None;
-        }
-        if kind == KeyKind::Bootstrap && !self.is_control(opened.next_header, payload) {
-            peer.count_dropped(Reason::Forged);
-            return None;
-        }
-        if !is_new {
-            peer.count_dropped(Reason::Repeated);
-            return None;
-        }
-        let is_due = peer.paths().handle_data(now, from);
-        let learn = || {
-            let is_relay = self.is_relay(peer, from);
-            peer.paths().handle_ping(from, is_relay)
-        };
-        if is_due.unwrap_or_else(learn) {
-            peer.poll(&[], &self.counters, io);
-        }
-        Some((peer.address, opened))
+        Some((sender, swarm.receive(sender, packet, from, io)))
     }
 
     /// The link to the receiver of a packet to relay, if the sender is known to be at `from`.
@@ -498,7 +409,7 @@ impl EspUdp {
             };
             self.hold(packet, now);
         } else if sender.paths().is_alive(now, Route::At(from))
-            && let Some(swarm) = &self.swarm
+            && let Some(swarm) = self.swarm()
         {
             swarm.handle_missing_link(now, sender.address, receiver.address);
         }
@@ -509,55 +420,21 @@ impl EspUdp {
         self.counters.keep_reserved();
         self.send_waiting(io);
         io.flush();
-        if let Some(swarm) = &self.swarm {
-            return swarm.poll(io);
-        }
-        if !self.is_in_handover(io.now) {
-            self.peers.values().for_each(|peer| peer.end_handover());
-        }
-        let relays = self.relays();
-        for peer in self.peers.values() {
-            peer.poll(&relays, &self.counters, io);
+        match &self.protocol {
+            Protocol::Swarm(swarm) => swarm.poll(io),
+            Protocol::Overlay(overlay) => overlay.poll(io),
         }
     }
 
     pub fn status(&self) -> Status {
-        if let Some(swarm) = &self.swarm {
-            return Status {
+        match &self.protocol {
+            Protocol::Swarm(swarm) => Status {
                 peers: swarm.status(Instant::now()),
                 ..Status::default()
-            };
-        }
-        let mut peers: Vec<_> = self.peers.values().map(|peer| peer.status()).collect();
-        peers.sort_by_key(|peer| peer.address);
-        let key = self.key.map(|(tag, since)| KeyStatus {
-            tag,
-            age: since.elapsed(),
-        });
-        Status {
-            key,
-            peers,
-            ..Status::default()
+            },
+            Protocol::Overlay(overlay) => overlay.status(),
         }
     }
-}
-
-/// Decrypts a packet in place, with one of the keys of its kind.
-fn open(openers: &[Opener], kind: KeyKind, packet: &mut [u8]) -> Result<(Opened, usize), Reason> {
-    let keys = openers.iter().filter(|(key, _)| key.kind() == kind);
-    let (mut keys, mut reason) = (keys.peekable(), Reason::UnknownKey);
-    while let Some((key, position)) = keys.next() {
-        // A wrong key destroys the packet. There are several only while a key is being replaced.
-        let copy = keys.peek().map(|_| packet.to_vec());
-        if let Some(opened) = key.open(packet) {
-            return Ok((opened, *position));
-        }
-        if let Some(copy) = copy {
-            packet.copy_from_slice(&copy);
-        }
-        reason = Reason::Forged;
-    }
-    Err(reason)
 }
 
 /// Writes the IP header that was left out before `data`. Returns the place of the packet.

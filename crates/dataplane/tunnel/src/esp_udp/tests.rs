@@ -236,7 +236,7 @@ fn a_host_whose_numbers_go_far_back_is_heard_after_its_next_answer() {
         a.send(&data);
         !b.handle(&b.datagrams()).is_empty()
     };
-    let next = &a.peer().state.next;
+    let next = &a.peer().next;
     let before = next.fetch_add(2 * FAR_AHEAD, Ordering::Relaxed);
     assert!(is_heard());
     next.store(before, Ordering::Relaxed);

@@ -65,7 +65,7 @@ pub enum Probe {
         size: u16,
     },
     Ttl(u8),
-    /// One of a burst on the path with this number, from 1 on. 0.4.0 answers it as a size that is too small to count.
+    /// One of a burst on the path with this number, from 1 on.
     Train {
         trial: u8,
         path: u8,

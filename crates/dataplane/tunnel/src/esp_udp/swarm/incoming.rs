@@ -6,7 +6,8 @@ use super::{Hop, Node, Swarm};
 use crate::config::KeyKind;
 use crate::device;
 use crate::endpoints::Route;
-use crate::esp::{self, Marks, Opened};
+use crate::esp::{self, Marks};
+use crate::esp_udp::Outcome;
 use crate::host_key::HostKey;
 use crate::local::is_underlay;
 use crate::member::message::{Answer, Message, Ping, Probe};
@@ -15,15 +16,6 @@ use crate::member::punch::{Addresses, SHORTEST_TTL, STEPS, Step};
 use crate::peer::{REORDERED, Reason};
 use crate::replay::FAR_AHEAD;
 use crate::wire::{Endpoint, Io};
-
-/// The outcome of a packet.
-#[derive(Default)]
-pub struct Outcome {
-    /// Data for the device.
-    pub data: Option<Opened>,
-    /// Packets that wait for the sender can leave now.
-    pub opens_way: bool,
-}
 
 /// How an authentic message has arrived.
 #[derive(Clone, Copy)]
@@ -69,7 +61,7 @@ impl Swarm {
             node.member.contact().sessions.confirm(session.terms.id);
             node.peer.begin_window(number.saturating_sub(REORDERED));
         }
-        if !node.peer.accept(number, &opened, io.now, false) {
+        if !node.peer.accept(number, &opened, io.now) {
             return Err(Reason::Repeated);
         }
         Ok(Outcome {
@@ -107,7 +99,7 @@ impl Swarm {
             endpoint,
             is_relay: Marks::of(packet).is_relayed,
         };
-        let is_accepted = node.peer.accept(number, &opened, io.now, false);
+        let is_accepted = node.peer.accept(number, &opened, io.now);
         let is_admitted = is_accepted || node.member.contact().replays.admit(io.now, number);
         let is_new = is_accepted || node.peer.highest().is_none();
         let arrival = Arrival {

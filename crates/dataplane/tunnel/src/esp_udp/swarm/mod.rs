@@ -21,7 +21,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
 use arc_swap::ArcSwap;
 use zeroize::Zeroizing;
 
@@ -113,7 +112,7 @@ impl Swarm {
         port: u16,
         counters: Arc<Counters>,
         former: Option<&Self>,
-    ) -> Result<Self> {
+    ) -> Self {
         let own = former.map_or_else(Arc::default, |former| former.own.clone());
         let former = former
             .filter(|former| former.address == config.address && *former.prologue == prologue);
@@ -135,7 +134,7 @@ impl Swarm {
                     Arc::new(node.member.with_new_key(other.public_key)),
                 ),
                 None => (
-                    Arc::new(Peer::lazy(other.address, &counters)?),
+                    Arc::new(Peer::lazy(other.address, &counters)),
                     Arc::new(Member::new(
                         [config.address, other.address],
                         other.public_key,
@@ -167,7 +166,7 @@ impl Swarm {
                 },
             );
         }
-        Ok(Self {
+        Self {
             address: config.address,
             key: config.key.clone(),
             prologue: prologue.to_vec().into(),
@@ -180,7 +179,7 @@ impl Swarm {
             probed: config.probed.clone(),
             counters,
             own,
-        })
+        }
     }
 
     pub fn peers(&self) -> HashMap<Ipv4Addr, Arc<Peer>> {
@@ -188,12 +187,6 @@ impl Swarm {
             .iter()
             .map(|(address, node)| (*address, node.peer.clone()))
             .collect()
-    }
-
-    pub fn forget_mtus(&self) {
-        for node in self.nodes.values() {
-            node.member.contact().measured_route = None;
-        }
     }
 
     pub fn local(&self) -> &ArcSwap<Local> {

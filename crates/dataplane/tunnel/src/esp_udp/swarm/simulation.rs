@@ -261,7 +261,7 @@ impl World {
     }
 
     pub fn swarm(&self, at: usize) -> &Swarm {
-        self.hosts[at].esp.as_ref().unwrap().swarm.as_ref().unwrap()
+        self.hosts[at].esp.as_ref().unwrap().swarm().unwrap()
     }
 
     pub fn path(&self, from: usize, to: usize) -> PathStatus {

@@ -408,11 +408,11 @@ fn a_node_whose_numbers_go_back_is_heard_again() {
         let world = &mut World::new(2, &[Relay, Symmetric, Symmetric]);
         let peers = world.swarm(1).peers();
         for peer in peers.values() {
-            peer.state.next.fetch_add(gap, Ordering::Relaxed);
+            peer.next.fetch_add(gap, Ordering::Relaxed);
         }
         assert_recovers(world, [1, 2]);
         for peer in peers.values() {
-            peer.state.next.fetch_sub(gap, Ordering::Relaxed);
+            peer.next.fetch_sub(gap, Ordering::Relaxed);
         }
         world.change_public_address(1);
         talk(world, [1, 2], 5);
@@ -425,10 +425,10 @@ fn a_node_that_is_restored_with_its_memory_repeats_no_nonce() {
     let world = &mut World::new(1, &[Relay, Public]);
     assert_recovers(world, [1, 0]);
     let peer = world.swarm(1).peers()[&address(0)].clone();
-    let snapshot = peer.state.next.load(Ordering::Relaxed);
+    let snapshot = peer.next.load(Ordering::Relaxed);
     world.hosts[0].received.clear();
     for _ in 0..2 {
-        peer.state.next.store(snapshot, Ordering::Relaxed);
+        peer.next.store(snapshot, Ordering::Relaxed);
         (0..50).for_each(|_| world.send(1, 0, VXLAN, 500));
     }
     world.run(10);
