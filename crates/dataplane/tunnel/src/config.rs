@@ -114,7 +114,6 @@ pub struct Swarm {
     /// Peers to which the best path is found and kept even without traffic.
     pub probed: BTreeSet<Ipv4Addr>,
     /// Interfaces over which no UDP path leads. A name may end in `*`.
-    #[serde(default)]
     pub excluded_interfaces: Vec<String>,
 }
 

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 
-use rustix::fs::{MemfdFlags, fcntl_get_seals, fstat, memfd_create};
+use rustix::fs::{MemfdFlags, fcntl_get_seals, memfd_create};
 use socket2::{Socket, Type};
 
 use crate::config::Config;
@@ -29,9 +29,7 @@ impl Inherited {
         for descriptor in descriptors {
             if tun::is_queue_of(&descriptor, &config.device) {
                 queues.push(descriptor);
-            } else if fcntl_get_seals(&descriptor).is_ok()
-                && fstat(&descriptor).is_ok_and(|file| file.st_nlink == 0)
-            {
+            } else if fcntl_get_seals(&descriptor).is_ok() {
                 state = Some(descriptor.into());
             } else {
                 sockets.push(Socket::from(descriptor));

@@ -31,7 +31,6 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 pub struct Role {
     gossip: Settings,
     contacts: Vec<SocketAddr>,
-    #[serde(default)]
     managers: Vec<SocketAddr>,
 }
 

@@ -26,7 +26,6 @@ pub struct Settings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tunnel_netns: Option<PathBuf>,
     /// See [`Gossip::set_respite`].
-    #[serde(default)]
     pub respite: Duration,
     /// All nodes are moving to other addresses, so some are still missing when this one has joined.
     #[serde(skip)]

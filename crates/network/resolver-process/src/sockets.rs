@@ -26,14 +26,11 @@ impl Inherited {
     pub fn of(descriptors: Vec<OwnedFd>) -> io::Result<Self> {
         let mut inherited = Self::default();
         for socket in descriptors.into_iter().map(Socket::from) {
-            let at = socket.local_addr().ok().and_then(|at| at.as_socket_ipv4());
-            if at.is_some_and(|at| *at.ip() == RESOLVER) && socket.peer_addr().is_err() {
-                let cookie = netns_cookie(&socket)?;
-                match socket.r#type()? {
-                    Type::DGRAM => drop(inherited.udp.insert(cookie, socket.into())),
-                    _ if socket.is_listener()? => drop(inherited.tcp.insert(cookie, socket.into())),
-                    _ => {}
-                }
+            let cookie = netns_cookie(&socket)?;
+            if socket.r#type()? == Type::DGRAM {
+                inherited.udp.insert(cookie, socket.into());
+            } else {
+                inherited.tcp.insert(cookie, socket.into());
             }
         }
         Ok(inherited)

@@ -15,7 +15,7 @@ use tracing::{debug, info};
 
 use crate::connection::forward_with_header;
 use crate::listener::{accept, clients, listen};
-use crate::process::{DRAINING, SERVING, drain_older_relays};
+use crate::process::{DRAINING, SERVING};
 
 /// The network namespace in which a relay is wanted, if any.
 pub type Configuration = Option<FileId>;
@@ -36,11 +36,6 @@ async fn run(origins: ConntrackLookup, clients: Clients) -> Result<()> {
     let namespace = file_id("/proc/self/ns/net")?;
     let mut listeners = start_listeners(origins, &clients)?;
     rustix::thread::set_name(SERVING)?;
-    // The daemon stops a predecessor through its control socket. It stops older relays only if its
-    // first attempt to start this process succeeds.
-    if sidecar::predecessor().is_none() {
-        drain_older_relays(namespace);
-    }
     let is_daemon_waiting = loop {
         let wanted = tokio::select! {
             wanted = control.next::<Configuration>() => wanted?,

@@ -6,11 +6,10 @@ use std::path::PathBuf;
 use anyhow::Result;
 use async_trait::async_trait;
 use engine_types::Error;
-use rustix::process::Signal;
 use sidecar::{FileId, Supervisor, file_id};
 use tokio::sync::Mutex;
 
-use crate::process::{drain_older_relays, find_relays};
+use crate::process::kill_relays;
 use crate::proxy_process::Configuration;
 
 /// Keeps a relay in the current sandbox. When this is dropped, the relay keeps running.
@@ -52,9 +51,7 @@ impl ProxySupervisor {
         {
             former.keep(false).await?;
             // The sandbox is gone, and so are the connections through it.
-            for relay in find_relays(former.namespace) {
-                relay.signal(Signal::KILL);
-            }
+            kill_relays(former.namespace);
             *current = None;
         }
         let Some((path, namespace)) = path.zip(namespace) else {
@@ -91,56 +88,6 @@ impl Sandbox {
         // After a failure, the supervisor tries again by itself.
         self.wanted = Some(wanted);
         let configuration = wanted.then_some(self.namespace);
-        self.supervisor.configure_or_retry(configuration).await?;
-        drain_older_relays(self.namespace);
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::process::ExitStatusExt as _;
-    use std::process::Stdio;
-
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::UnixListener;
-    use tokio::process::Command;
-
-    use super::*;
-
-    #[lab::test(quick)]
-    #[tokio::test]
-    async fn a_relay_of_an_older_release_is_stopped_when_its_successor_answers() {
-        let mut older = Command::new("unshare")
-            .args(["--map-root-user", "--net", "sh", "-c"])
-            .arg("printf pontoon-relay >/proc/self/comm; echo; read line")
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        older.stdout.take().unwrap().read_u8().await.unwrap();
-        let sandbox = format!("/proc/{}/ns/net", older.id().unwrap());
-        let dir = tempfile::tempdir().unwrap();
-        let socket = dir.path().join("socket");
-        let listener = UnixListener::bind(&socket).unwrap();
-        let successor = async {
-            let (mut daemon, _) = listener.accept().await.unwrap();
-            let (device, inode) = sidecar::program().unwrap();
-            let greeting_and_answer = format!("[{device},{inode}]\nnull\n");
-            daemon
-                .write_all(greeting_and_answer.as_bytes())
-                .await
-                .unwrap();
-            daemon
-        };
-        let supervisor = ProxySupervisor::new(socket, Vec::new());
-        let (kept, _daemon) =
-            tokio::join!(supervisor.update(Some(sandbox.into()), true), successor);
-        kept.unwrap();
-        // Waiting closes the standard input, which ends a process that got no signal.
-        assert_eq!(
-            older.wait().await.unwrap().signal(),
-            Some(Signal::TERM.as_raw())
-        );
+        self.supervisor.configure_or_retry(configuration).await
     }
 }

@@ -8,7 +8,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use rustix::process::{Signal, getpid, kill_process, set_parent_process_death_signal};
+use rustix::process::{Signal, set_parent_process_death_signal};
 use stand_in::follower::{Lock, follow};
 use tokio::sync::{mpsc, watch};
 use tracing::info;
@@ -20,7 +20,6 @@ use crate::instance_lock::is_daemon_running;
 /// The follower's directory in the exec root.
 const DIR: &str = "follower";
 const WAIT_FOR_LOCK: Duration = Duration::from_millis(500);
-const LOOK_FOR_DAEMON: Duration = Duration::from_millis(25);
 const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// The name identifies the executable, because only the last daemon's own release may follow it.
@@ -49,13 +48,6 @@ pub fn run(exec_root: &Path) -> Result<()> {
     while is_daemon_running(KERNEL_MARK) || !lock.try_take() {
         sleep(WAIT_FOR_LOCK);
     }
-    // Daemons up to 0.4.0 do not know the lock, and do not kill its holder.
-    std::thread::Builder::new().spawn(|| {
-        while !is_daemon_running(KERNEL_MARK) {
-            sleep(LOOK_FOR_DAEMON);
-        }
-        let _ = kill_process(getpid(), Signal::KILL);
-    })?;
     let setup = std::fs::read(exec_root.join(setup_file()?));
     let setup = setup.context(
         "cannot read the last daemon's settings, perhaps because it was another release",

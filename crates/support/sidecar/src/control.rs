@@ -133,7 +133,7 @@ impl Connection {
         self.stream.get_mut().stream.write_all(&line).await
     }
 
-    /// Sends both in one call. A read ends at a descriptor, and older releases would take such a short read for the last one.
+    /// Sends both in one call, so that the descriptor arrives with its message.
     pub(crate) async fn pass(&mut self, message: Passed, descriptor: OwnedFd) -> io::Result<()> {
         let line = serde_json::to_string(&message)? + "\n";
         let stream = &self.stream.get_ref().stream;
@@ -282,7 +282,6 @@ mod tests {
         };
         let daemon = async {
             let mut process = Connection::new(UnixStream::connect(&socket).await.unwrap());
-            // Daemons that know no versions read exactly two numbers.
             assert_eq!(
                 process.receive::<FileId>().await.unwrap(),
                 program().unwrap()

@@ -7,16 +7,14 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use rustix::io::Errno;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
-use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use tracing::warn;
 
-use crate::process::predecessor;
-
+/// The environment variable that is set for a process which replaces another one.
+pub(crate) const PREDECESSOR: &str = "PONTOON_PREDECESSOR";
 /// The kernel's limit for one message.
 const BATCH: usize = 253;
 
@@ -35,37 +33,16 @@ impl Successor {
     }
 }
 
-/// Returns the descriptors of the process that this one replaces, if there is one.
+/// Returns the descriptors of the process that this one replaces, if there is one. That process runs until this one has answered
+/// its first configuration. The daemon repeats that configuration when the predecessor has stopped working.
 pub fn inherited() -> Option<Vec<OwnedFd>> {
-    let predecessor = predecessor()?;
-    let mut descriptors = receive_all(io::stdout());
-    if descriptors.is_empty()
-        && let Err(error) = take_from_older_release(predecessor, &mut descriptors)
-    {
-        warn!(%error, "cannot take the descriptors of the former process: some packets may be lost");
-    }
-    Some(descriptors)
+    std::env::var_os(PREDECESSOR).map(|_| receive_all(io::stdout()))
 }
 
 fn receive_all(socket: impl AsFd) -> Vec<OwnedFd> {
     let mut descriptors = Vec::new();
     while let Ok(1) = receive(&socket, &mut [0], &mut descriptors) {}
     descriptors
-}
-
-/// Processes of 0.4.0 and before share nothing.
-fn take_from_older_release(process: Pid, descriptors: &mut Vec<OwnedFd>) -> io::Result<()> {
-    let files = std::fs::read_dir(format!("/proc/{}/fd", process.as_raw_nonzero()))?;
-    let process = pidfd_open(process, PidfdFlags::empty())?;
-    let numbers = files.filter_map(|file| file.ok()?.file_name().to_str()?.parse().ok());
-    for number in numbers.filter(|number| *number > libc::STDERR_FILENO) {
-        match pidfd_getfd(&process, number, PidfdGetfdFlags::empty()) {
-            // The process has closed it meanwhile.
-            Err(Errno::BADF) => {}
-            taken => descriptors.push(taken?),
-        }
-    }
-    Ok(())
 }
 
 /// Does not wait. Returns how many bytes were sent.

@@ -21,5 +21,5 @@ mod supervisor;
 pub use control::{Connection, Control, Event};
 pub use descriptors::{Successor, inherited};
 pub use memory::return_free_memory;
-pub use process::{FileId, command, file_id, predecessor, program, runtime};
+pub use process::{FileId, command, file_id, program, runtime};
 pub use supervisor::Supervisor;

@@ -5,21 +5,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use rustix::process::Pid;
 use tokio::process::Command;
 use tokio::runtime::Runtime;
 
 const MAX_WORKERS: usize = 4;
-
-/// The environment variable with the id of the process that a new one replaces.
-pub(crate) const PREDECESSOR: &str = "PONTOON_PREDECESSOR";
-
-/// The process that this one replaces in an upgrade. It runs until this one has answered its first
-/// configuration. The daemon repeats that configuration when the predecessor has stopped working.
-pub fn predecessor() -> Option<Pid> {
-    let id = std::env::var(PREDECESSOR).ok()?.parse().ok();
-    Pid::from_raw(id.filter(|id| *id > 0)?)
-}
 
 /// A runtime for a process that serves many clients.
 pub fn runtime() -> io::Result<Runtime> {

@@ -19,7 +19,8 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::control::{Answer, Connection, Greeting, PROBE, Passed, VERSION};
-use crate::process::{PREDECESSOR, command, file_id, program};
+use crate::descriptors::PREDECESSOR;
+use crate::process::{command, file_id, program};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 const PROBE_EVERY: Duration = Duration::from_secs(4);
@@ -237,7 +238,7 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
             .await
             .is_err()
         {
-            // It has ended, or its release hangs up at an unknown message.
+            // It has ended, or only this connection has failed.
             self.outdated = Process::connect(&self.socket, None).await.ok();
         }
         let mut successor = self
@@ -277,9 +278,9 @@ impl<C: Clone + Default + PartialEq + Serialize> Supervision<C> {
             // The file may be left over from a process that has ended.
             let _ = std::fs::remove_file(socket);
             let control = OwnedFd::from(UnixListener::bind(socket)?);
-            let predecessor = self.outdated.as_ref().and_then(|process| process.id);
+            let predecessor = self.outdated.as_ref().map(|_| (PREDECESSOR, "1"));
             let child = command(&self.arguments)
-                .envs(predecessor.map(|id| (PREDECESSOR, id.as_raw_nonzero().to_string())))
+                .envs(predecessor)
                 .stdin(control)
                 .stdout(stdout)
                 .spawn()?;
@@ -375,7 +376,7 @@ impl Process {
         Ok(())
     }
 
-    /// A process that does not know the message closes the descriptor.
+    /// A process that has no use for the message closes the descriptor.
     async fn pass(&mut self, message: Passed, descriptor: OwnedFd) -> io::Result<IgnoredAny> {
         self.connection.pass(message, descriptor).await?;
         self.ask(None::<&()>).await

@@ -42,8 +42,7 @@ impl Connections {
         })
     }
 
-    /// Whether the connections of this endpoint have been adopted. The filters of release 0f95895f
-    /// had another table.
+    /// Whether the connections of this endpoint have been adopted.
     pub fn is_adopted(&self, endpoint: u64) -> io::Result<bool> {
         Ok(self.usage.get(&words([endpoint]))?.is_some())
     }

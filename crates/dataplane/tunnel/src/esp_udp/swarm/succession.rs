@@ -18,8 +18,7 @@ const FORMAT: u32 = 1;
 #[derive(Serialize, Deserialize)]
 struct Saved {
     format: u32,
-    /// 0.4.0 has none, and sessions only in a swarm.
-    prologue: Option<Vec<u8>>,
+    prologue: Vec<u8>,
     address: Ipv4Addr,
     public_key: PublicKey,
     nodes: Vec<SavedNode>,
@@ -49,7 +48,7 @@ impl Swarm {
         });
         let saved = Saved {
             format: FORMAT,
-            prologue: Some(self.prologue.to_vec()),
+            prologue: self.prologue.to_vec(),
             address: self.address,
             public_key: self.key.public()?,
             nodes: nodes.collect(),
@@ -70,10 +69,7 @@ impl Swarm {
             saved.address == self.address && saved.public_key == self.key.public()?,
             "it had another address or key"
         );
-        ensure!(
-            saved.prologue.is_none_or(|former| former == *self.prologue),
-            "it had another password"
-        );
+        ensure!(saved.prologue == *self.prologue, "it had another password");
         for saved in saved.nodes {
             if let Some(node) = self.nodes.get(&saved.address)
                 && node.member.public_key == saved.public_key
