@@ -9,6 +9,7 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netdevice, socket_with};
 
 use crate::row::Mac;
+use crate::socket::set_option;
 
 /// Header lengths; those of IP are for IPv4 and IPv6, as in all pairs below.
 const ETHERNET: u16 = 14;
@@ -51,20 +52,7 @@ pub fn send_tcp(
     frame.extend(ETHER_TYPES[usize::from(v6)].to_be_bytes());
     frame.extend(packet);
     let socket = packet_socket()?;
-    let on: libc::c_int = 1;
-    // SAFETY: the kernel reads an int, which outlives the call.
-    let set = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            libc::SOL_PACKET,
-            libc::PACKET_VNET_HDR,
-            (&raw const on).cast(),
-            size_of_val(&on) as libc::socklen_t,
-        )
-    };
-    if set != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    set_option(&socket, libc::SOL_PACKET, libc::PACKET_VNET_HDR, 1)?;
     send(&socket, link, ETHER_TYPES[usize::from(v6)], &frame)
 }
 

@@ -100,6 +100,7 @@ mod row;
 mod rtnetlink;
 mod service_flows;
 mod sock_diag;
+pub mod socket;
 mod sysctl;
 mod tun;
 mod unmanaged_route;

@@ -29,7 +29,6 @@
 //! | `wire.rs`, `udp.rs`, `tcp.rs` | the network, which tests replace by a simulation |
 //! | `handover.rs` | takes over from the former process at an upgrade |
 
-mod ancillary;
 mod checksum;
 mod cipher;
 mod config;

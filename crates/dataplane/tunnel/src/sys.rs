@@ -2,10 +2,10 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use netstate::socket::set_option;
 use socket2::{Domain, Socket, Type};
 
 /// Room for the bursts of several senders.
@@ -37,21 +37,6 @@ pub fn enlarge_buffers(socket: &Socket) {
         // In a user namespace, the host's `rmem_max` and `wmem_max` are the limits.
         let _ = set(forced).or_else(|_| set(limited));
     }
-}
-
-pub fn set_option(socket: &Socket, level: i32, option: i32, value: i32) -> io::Result<()> {
-    let len = size_of_val(&value) as libc::socklen_t;
-    // SAFETY: the kernel reads one integer, which outlives the call.
-    let result = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            level,
-            option,
-            (&raw const value).cast(),
-            len,
-        )
-    };
-    check(result)
 }
 
 /// Random bits that differ after a virtual machine's snapshot is restored, unlike those of a

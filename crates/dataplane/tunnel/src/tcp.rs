@@ -12,6 +12,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use netstate::socket::set_option;
 use rustix::event::{EventfdFlags, eventfd};
 use socket2::{SockRef, Type};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -23,7 +24,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::debug;
 
-use crate::sys::{bind, lock, set_option};
+use crate::sys::{bind, lock};
 use crate::wire::{Endpoint, Received};
 
 /// From an empty ESP packet to a jumbo frame.
@@ -220,7 +221,7 @@ impl Tcp {
         stream.set_nodelay(true)?;
         let socket = SockRef::from(&stream);
         socket.set_tcp_user_timeout(Some(ACK_TIMEOUT))?;
-        set_option(&socket, libc::SOL_TCP, libc::TCP_NOTSENT_LOWAT, MAX_UNSENT)?;
+        set_option(&*socket, libc::SOL_TCP, libc::TCP_NOTSENT_LOWAT, MAX_UNSENT)?;
         let (reader, writer) = stream.split();
         tokio::try_join!(
             self.read(address, connection, reader),

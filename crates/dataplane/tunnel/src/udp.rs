@@ -1,14 +1,13 @@
 //! A UDP socket that sends and receives many datagrams in one system call (`UDP_SEGMENT` and `UDP_GRO`, `linux/udp.h`).
 
-use std::io::{self, IoSlice};
-use std::mem;
+use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 
-use socket2::{Domain, MsgHdr, Protocol, SockAddr, Socket, Type};
+use netstate::socket::{Ancillary, receive, send, set_option};
+use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
-use crate::ancillary::Ancillary;
-use crate::sys::{bind, enlarge_buffers, set_option};
+use crate::sys::{bind, enlarge_buffers};
 use crate::wire::Received;
 
 /// Or a raw socket for ESP packets. Those that it receives begin with their IP header.
@@ -79,7 +78,7 @@ impl Udp {
         if self.batches && data.len() > size {
             let segment = (size as u16).to_ne_bytes();
             let control = control.and(libc::SOL_UDP, libc::UDP_SEGMENT, &segment);
-            match self.send_with(&to, data, &control) {
+            match send(&self.socket, &to, data, &control) {
                 // The path does not take them together: they are too long, or the device cannot compute checksums.
                 Err(error)
                     if matches!(
@@ -92,7 +91,7 @@ impl Udp {
         // A relay may have a probe that is too long in one batch with data.
         let mut result = Ok(());
         for datagram in data.chunks(size) {
-            if let Err(error) = self.send_with(&to, datagram, &control) {
+            if let Err(error) = send(&self.socket, &to, datagram, &control) {
                 result = Err(error);
             }
         }
@@ -103,7 +102,7 @@ impl Udp {
     pub fn send_with_ttl(&self, to: SocketAddr, datagram: &[u8], ttl: u8) -> io::Result<()> {
         let ttl = i32::from(ttl).to_ne_bytes();
         let control = Ancillary::default().and(libc::SOL_IP, libc::IP_TTL, &ttl);
-        self.send_with(&self.destination(to), datagram, &control)
+        send(&self.socket, &self.destination(to), datagram, &control)
     }
 
     /// Has [`Self::receive`] tell at which address of this host datagrams arrive.
@@ -132,52 +131,12 @@ impl Udp {
         })
     }
 
-    fn send_with(&self, to: &SockAddr, data: &[u8], control: &Ancillary) -> io::Result<()> {
-        let buffers = [IoSlice::new(data)];
-        let message = MsgHdr::new()
-            .with_addr(to)
-            .with_buffers(&buffers)
-            .with_control(&control.bytes[..control.len]);
-        self.socket.sendmsg(&message, 0).map(drop)
-    }
-
     /// Does not wait.
     pub fn receive(&self, buffer: &mut [u8]) -> io::Result<Received> {
-        let mut vector = libc::iovec {
-            iov_base: buffer.as_mut_ptr().cast(),
-            iov_len: buffer.len(),
-        };
-        let mut control = Ancillary::default();
-        // SAFETY: all fields are plain data, for which zero is valid.
-        let mut message: libc::msghdr = unsafe { mem::zeroed() };
-        message.msg_iov = &raw mut vector;
-        message.msg_iovlen = 1;
-        message.msg_control = control.bytes.as_mut_ptr().cast();
-        message.msg_controllen = control.bytes.len();
-        let receive = |address: *mut socket2::SockAddrStorage, len: *mut libc::socklen_t| {
-            message.msg_name = address.cast();
-            // SAFETY: `len` and all buffers in the message are valid and as long as stated.
-            let received = unsafe {
-                message.msg_namelen = *len;
-                libc::recvmsg(
-                    self.socket.as_raw_fd(),
-                    &raw mut message,
-                    libc::MSG_DONTWAIT,
-                )
-            };
-            if received < 0 {
-                return Err(io::Error::last_os_error());
-            }
-            // SAFETY: the caller's variable, and the kernel has written an address of this length.
-            unsafe { *len = message.msg_namelen };
-            Ok(received as usize)
-        };
-        // SAFETY: `receive` writes an address and sets its length.
-        let (len, from) = unsafe { SockAddr::try_init(receive)? };
+        let (len, from, control) = receive(&self.socket, buffer)?;
         let from = from
             .as_socket()
             .unwrap_or((Ipv6Addr::UNSPECIFIED, 0).into());
-        control.len = message.msg_controllen;
         let size = control
             .segment_size()
             .map_or(len, |size| size.clamp(1, len.max(1)));

@@ -4,10 +4,11 @@
 use std::io::{self, IoSliceMut, Read as _};
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
 
+use netstate::socket::set_option;
 use socket2::{Domain, SockFilter, Socket, Type};
 
 use crate::offload::{HEADER, Offload, Segments, Tunnel};
-use crate::sys::{check, enlarge_buffers, set_option};
+use crate::sys::{check, enlarge_buffers};
 
 /// `struct virtio_net_hdr`, with which the header of a TUN device begins.
 const SHORT_HEADER: usize = 10;

@@ -2,13 +2,13 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cnm::{RelayedPort, mark_for, relayed_address};
 use netstate::ConntrackLookup;
+use netstate::socket::set_option;
 use peers::ProxyHeader;
 use rustix::net::sockopt;
 use socket2::SockRef;
@@ -40,29 +40,9 @@ pub async fn forward(client: TcpStream, port: RelayedPort) -> io::Result<()> {
 fn socket_in(sandbox: &Path, client: SocketAddr) -> io::Result<TcpSocket> {
     let socket = netstate::run_in_netns(sandbox, TcpSocket::new_v4).map_err(io::Error::other)??;
     // The choice of a port is left to `connect`, which can reuse those of closed connections.
-    enable(&socket, libc::IPPROTO_IP, libc::IP_BIND_ADDRESS_NO_PORT)?;
+    set_option(&socket, libc::IPPROTO_IP, libc::IP_BIND_ADDRESS_NO_PORT, 1)?;
     socket.bind((relayed_address(client.ip()), 0).into())?;
     Ok(socket)
-}
-
-/// Turns on a socket option.
-pub fn enable(socket: &impl AsRawFd, level: i32, option: i32) -> io::Result<()> {
-    let on: libc::c_int = 1;
-    let length = size_of_val(&on) as libc::socklen_t;
-    // SAFETY: the socket is open, and the kernel reads only `length` bytes of `on`.
-    let result = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            level,
-            option,
-            (&raw const on).cast(),
-            length,
-        )
-    };
-    if result < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(())
 }
 
 /// Passes on a connection to a task, with a PROXY header, until both sides have closed it. On a failure, both connections

@@ -4,23 +4,21 @@
 //! for the longest time ends.
 
 use std::collections::{BTreeMap, HashMap};
-use std::io::{self, IoSlice};
-use std::mem;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cnm::RelayedPort;
-use socket2::{Domain, MsgHdr, Protocol, SockAddr, SockRef, Socket, Type};
+use netstate::socket::{Ancillary, set_option};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tracing::debug;
 
-use crate::connection::enable;
 use crate::forward_rules::check_admitted;
 
 /// An idle flow ends after this time, or after up to twice as long.
@@ -87,9 +85,9 @@ pub fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
-        enable(&socket, libc::SOL_IPV6, libc::IPV6_RECVPKTINFO)?;
+        set_option(&socket, libc::SOL_IPV6, libc::IPV6_RECVPKTINFO, 1)?;
     } else {
-        enable(&socket, libc::SOL_IP, libc::IP_PKTINFO)?;
+        set_option(&socket, libc::SOL_IP, libc::IP_PKTINFO, 1)?;
     }
     socket.set_reuse_port(true)?;
     socket.set_nonblocking(true)?;
@@ -211,67 +209,16 @@ async fn pass_answers(
     }
 }
 
-/// Room for the one control message of a datagram, with the address that it was sent to: see `cmsg(3)`.
-#[repr(C, align(8))]
-struct Control([u8; 40]);
-
-/// The length, level and type of a control message.
-const HEADER: usize = size_of::<libc::cmsghdr>();
-
 fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Ends)> {
-    let mut control = Control([0; 40]);
-    let mut vector = libc::iovec {
-        iov_base: buffer.as_mut_ptr().cast(),
-        iov_len: buffer.len(),
-    };
-    // SAFETY: all fields are plain data, for which zero is valid.
-    let mut message: libc::msghdr = unsafe { mem::zeroed() };
-    message.msg_iov = &raw mut vector;
-    message.msg_iovlen = 1;
-    message.msg_control = control.0.as_mut_ptr().cast();
-    message.msg_controllen = control.0.len() as _;
-    // SAFETY: the message points to buffers of the lengths that it names, and the kernel writes an address and its length.
-    let (len, client) = unsafe {
-        SockAddr::try_init(|address, address_len| {
-            message.msg_name = address.cast();
-            message.msg_namelen = *address_len;
-            let received = libc::recvmsg(socket.as_raw_fd(), &raw mut message, 0);
-            *address_len = message.msg_namelen;
-            usize::try_from(received).map_err(|_| io::Error::last_os_error())
-        })?
-    };
-    let client = client.as_socket().ok_or(io::ErrorKind::InvalidData)?;
-    let info = &control.0[HEADER..];
-    let own = if client.is_ipv6() {
-        info.first_chunk::<16>().copied().map(IpAddr::from)
-    } else {
-        info[4..].first_chunk::<4>().copied().map(IpAddr::from)
-    };
-    Ok((len, (client, own.ok_or(io::ErrorKind::InvalidData)?)))
+    let (len, client, control) = netstate::socket::receive(socket, buffer)?;
+    let ends = client.as_socket().zip(control.answering_address());
+    Ok((len, ends.ok_or(io::ErrorKind::InvalidData)?))
 }
 
 /// Sends from the address that the client has sent to. Its socket would take no other.
 fn send(socket: &UdpSocket, datagram: &[u8], (client, own): Ends) -> io::Result<()> {
-    let (level, kind, info) = match own {
-        IpAddr::V4(ip) => (
-            libc::SOL_IP,
-            libc::IP_PKTINFO,
-            [[0; 4], ip.octets(), [0; 4]].concat(),
-        ),
-        IpAddr::V6(ip) => (
-            libc::SOL_IPV6,
-            libc::IPV6_PKTINFO,
-            [&ip.octets()[..], &[0; 4]].concat(),
-        ),
-    };
-    let len = (HEADER + info.len()).to_ne_bytes();
-    let control = [&len[..], &level.to_ne_bytes(), &kind.to_ne_bytes(), &info].concat();
-    let (client, buffers) = (client.into(), [IoSlice::new(datagram)]);
-    let message = MsgHdr::new()
-        .with_addr(&client)
-        .with_buffers(&buffers)
-        .with_control(&control);
-    SockRef::from(socket).sendmsg(&message, 0).map(drop)
+    let control = Ancillary::with_source(own);
+    netstate::socket::send(socket, &client.into(), datagram, &control)
 }
 
 #[cfg(test)]

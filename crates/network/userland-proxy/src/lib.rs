@@ -24,6 +24,7 @@
 //! Invariant: a PROXY header is never a guess. If the client's address cannot be determined, the connection is closed.
 //!
 //! This crate does not decide which ports need a process: `cnm` does.
+#![forbid(unsafe_code)]
 
 mod connection;
 mod datagrams;

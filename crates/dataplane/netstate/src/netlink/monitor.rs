@@ -1,11 +1,12 @@
 //! Change notifications from all network namespaces, on one socket.
 
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::io::Errno;
 
 use super::Protocol;
-use super::socket::{DATAGRAM, enable_option, last_errno, open_socket, set_receive_buffer};
+use super::socket::{DATAGRAM, enable_option, open_socket, set_receive_buffer, to_errno};
+use crate::socket::receive;
 
 /// A `SOL_NETLINK` option, and the type of the control message that it adds; libc does not name it.
 const LISTEN_ALL_NSID: libc::c_int = 8;
@@ -46,8 +47,11 @@ impl Monitor {
         mut each: impl FnMut(Notifications<'_>),
     ) -> Result<(), Errno> {
         for _ in 0..most {
-            match receive_with_nsid(self.fd.as_fd(), &mut self.scratch) {
-                Ok((len, nsid)) => each((nsid, &self.scratch[..len])),
+            match receive(&self.fd, &mut self.scratch).map_err(to_errno) {
+                Ok((len, _, control)) => {
+                    let nsid = control.find(libc::SOL_NETLINK, LISTEN_ALL_NSID);
+                    each((nsid.map(i32::from_ne_bytes), &self.scratch[..len]));
+                }
                 Err(Errno::AGAIN) => return Ok(()),
                 Err(Errno::INTR) => {}
                 Err(errno) => return Err(errno),
@@ -61,37 +65,4 @@ impl AsFd for Monitor {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()
     }
-}
-
-/// Calls `recvmsg` and reads the control message with the namespace id, which rustix does not support.
-fn receive_with_nsid(fd: BorrowedFd<'_>, buf: &mut [u8]) -> Result<(usize, Option<i32>), Errno> {
-    let mut control = [0u64; 16];
-    let mut iov = libc::iovec {
-        iov_base: buf.as_mut_ptr().cast(),
-        iov_len: buf.len(),
-    };
-    // SAFETY: all-zero is a valid msghdr.
-    let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
-    header.msg_iov = &raw mut iov;
-    header.msg_iovlen = 1;
-    header.msg_control = control.as_mut_ptr().cast();
-    header.msg_controllen = size_of_val(&control) as _;
-    // SAFETY: the header points to live buffers of the given lengths.
-    let len = unsafe { libc::recvmsg(fd.as_raw_fd(), &raw mut header, libc::MSG_DONTWAIT) };
-    if len < 0 {
-        return Err(last_errno());
-    }
-    let mut nsid = None;
-    // SAFETY: the kernel filled in the header; the CMSG macros stay within msg_controllen, and the data of this message
-    // is an int.
-    unsafe {
-        let mut cmsg = libc::CMSG_FIRSTHDR(&raw const header);
-        while !cmsg.is_null() {
-            if (*cmsg).cmsg_level == libc::SOL_NETLINK && (*cmsg).cmsg_type == LISTEN_ALL_NSID {
-                nsid = Some(libc::CMSG_DATA(cmsg).cast::<i32>().read_unaligned());
-            }
-            cmsg = libc::CMSG_NXTHDR(&raw const header, cmsg);
-        }
-    }
-    Ok((len as usize, nsid))
 }

@@ -10,6 +10,7 @@ use rustix::net::sockopt::{self, Timeout};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
 
 use super::wire::{self, Msg, attrs};
+use crate::socket::set_option;
 
 /// The most messages in one `send`: their acknowledgements must fit into the receive buffer.
 const BATCH_MESSAGES: usize = 128;
@@ -308,28 +309,17 @@ pub fn netns_cookie(fd: &impl AsRawFd) -> Result<u64, Errno> {
     if rc == 0 {
         Ok(cookie)
     } else {
-        Err(last_errno())
+        Err(to_errno(std::io::Error::last_os_error()))
     }
 }
 
 /// Enables a `SOL_NETLINK` option.
 pub(super) fn enable_option(fd: &OwnedFd, name: libc::c_int) -> Result<(), Errno> {
-    let on: libc::c_int = 1;
-    // SAFETY: the pointer is to a live int and the length is its size.
-    let rc = unsafe {
-        libc::setsockopt(
-            fd.as_raw_fd(),
-            libc::SOL_NETLINK,
-            name,
-            (&raw const on).cast(),
-            size_of_val(&on) as libc::socklen_t,
-        )
-    };
-    if rc == 0 { Ok(()) } else { Err(last_errno()) }
+    set_option(fd, libc::SOL_NETLINK, name, 1).map_err(to_errno)
 }
 
-pub(super) fn last_errno() -> Errno {
-    Errno::from_io_error(&std::io::Error::last_os_error()).unwrap_or(Errno::IO)
+pub(super) fn to_errno(error: std::io::Error) -> Errno {
+    Errno::from_io_error(&error).unwrap_or(Errno::IO)
 }
 
 fn errno(code: u32) -> Errno {
