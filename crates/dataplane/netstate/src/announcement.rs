@@ -4,15 +4,18 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use etherparse::icmpv6::NeighborAdvertisementHeader;
+use etherparse::{ArpEthIpv4Packet, ArpOperation, EtherType, Icmpv6Type, PacketBuilder};
+
 use crate::frame::{packet_socket, send};
 use crate::netlink::{Protocol, Socket};
 use crate::row::Mac;
 use crate::rtnetlink::link;
 
-const ARP: u16 = 0x0806;
-const IPV6: u16 = 0x86dd;
-const ICMPV6: u8 = 58;
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
+/// The type of the option with the target's MAC address, and its length in units of eight bytes.
+const TARGET_MAC_OPTION: [u8; 2] = [2, 1];
 
 /// The link is in the calling thread's network namespace. The addresses are its own, unless there is another `owner`.
 pub fn announce_for(link: &str, owner: Option<Mac>, addresses: &[IpAddr]) -> io::Result<()> {
@@ -23,37 +26,72 @@ pub fn announce_for(link: &str, owner: Option<Mac>, addresses: &[IpAddr]) -> io:
     let owner = owner.unwrap_or(mac);
     let socket = packet_socket()?;
     addresses.iter().try_for_each(|address| {
-        let (to, ether_type, packet) = match address {
-            IpAddr::V4(ip) => ([0xff; 6], ARP, arp_request(owner, *ip)),
-            IpAddr::V6(ip) => ([0x33, 0x33, 0, 0, 0, 1], IPV6, advertisement(owner, *ip)),
+        let (ether_type, frame) = match address {
+            IpAddr::V4(ip) => (EtherType::ARP, arp_request(mac, owner, *ip)?),
+            IpAddr::V6(ip) => (EtherType::IPV6, advertisement(mac, owner, *ip)?),
         };
-        let frame = [&to[..], &mac.0, &ether_type.to_be_bytes(), &packet].concat();
-        send(&socket, link, ether_type, &frame)
+        send(&socket, link, ether_type.0, &frame)
     })
 }
 
-fn arp_request(mac: Mac, ip: Ipv4Addr) -> Vec<u8> {
-    // Ethernet, IPv4, the lengths of their addresses, request.
-    let header = [0, 1, 8, 0, 6, 4, 0, 1];
-    [&header[..], &mac.0, &ip.octets(), &[0; 6], &ip.octets()].concat()
+fn arp_request(from: Mac, owner: Mac, ip: Ipv4Addr) -> io::Result<Vec<u8>> {
+    let request = ArpEthIpv4Packet {
+        operation: ArpOperation::REQUEST,
+        sender_mac: owner.0,
+        sender_ipv4: ip.octets(),
+        target_mac: [0; 6],
+        target_ipv4: ip.octets(),
+    };
+    let mut frame = Vec::new();
+    PacketBuilder::ethernet2(from.0, [0xff; 6])
+        .arp(request.to_arp_packet())
+        .write_to_vec(&mut frame)
+        .map_err(io::Error::other)?;
+    Ok(frame)
 }
 
-fn advertisement(mac: Mac, ip: Ipv6Addr) -> Vec<u8> {
-    // Type, code, checksum and the flag "override"; the target; the option with its MAC.
-    let header = [136, 0, 0, 0, 0x20, 0, 0, 0];
-    let mut message = [&header[..], &ip.octets(), &[2, 1], &mac.0].concat();
-    let addresses = [ip.octets(), ALL_NODES.octets()].concat();
-    let length = message.len() as u8;
-    let summed = [&addresses[..], &[0, length, 0, ICMPV6], &message].concat();
-    message[2..4].copy_from_slice(&checksum(&summed));
-    let header = [0x60, 0, 0, 0, 0, length, ICMPV6, u8::MAX];
-    [&header[..], &addresses, &message].concat()
+fn advertisement(from: Mac, owner: Mac, ip: Ipv6Addr) -> io::Result<Vec<u8>> {
+    let flags = NeighborAdvertisementHeader {
+        router: false,
+        solicited: false,
+        r#override: true,
+    };
+    let target = [&ip.octets()[..], &TARGET_MAC_OPTION, &owner.0].concat();
+    let mut frame = Vec::new();
+    PacketBuilder::ethernet2(from.0, ALL_NODES_MAC)
+        .ipv6(ip.octets(), ALL_NODES.octets(), u8::MAX)
+        .icmpv6(Icmpv6Type::NeighborAdvertisement(flags))
+        .write_to_vec(&mut frame, &target)
+        .map_err(io::Error::other)?;
+    Ok(frame)
 }
 
-/// Computes the internet checksum of an even number of bytes.
-pub fn checksum(bytes: &[u8]) -> [u8; 2] {
-    let (words, _) = bytes.as_chunks();
-    let words = words.iter().map(|w| u32::from(u16::from_be_bytes(*w)));
-    let fold = |sum: u32| (sum & 0xffff) + (sum >> 16);
-    (!(fold(fold(words.sum())) as u16)).to_be_bytes()
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hex(frame: io::Result<Vec<u8>>) -> String {
+        frame
+            .unwrap()
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect()
+    }
+
+    #[test]
+    fn frames_come_from_the_link_and_name_the_owner() {
+        let from = Mac([2, 0, 0, 0, 0, 1]);
+        let owner = Mac([2, 0, 0, 0, 0, 2]);
+        assert_eq!(
+            hex(arp_request(from, owner, [192, 0, 2, 7].into())),
+            "ffffffffffff0200000000010806\
+             0001080006040001020000000002c0000207000000000000c0000207"
+        );
+        assert_eq!(
+            hex(advertisement(from, owner, "2001:db8::7".parse().unwrap())),
+            "33330000000102000000000186dd\
+             6000000000203aff20010db8000000000000000000000007ff020000000000000000000000000001\
+             8800f91d2000000020010db80000000000000000000000070201020000000002"
+        );
+    }
 }

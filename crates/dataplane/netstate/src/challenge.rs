@@ -4,20 +4,17 @@
 //! (RFC 5961), and conntrack lets a SYN-ACK pass whatever its numbers are.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
+use etherparse::PacketBuilder;
 use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, ipproto};
 
-use crate::announcement::checksum;
 use crate::namespaces::Namespace;
-use crate::netlink::wire::ip_bytes;
 use crate::netns::within;
-use crate::sock_diag::TCP;
 
 /// The most connections to challenge at once that may be closed already. A packet to each recent client of a busy task would look like a scan.
 pub const MAX_DOUBTFUL: usize = 1000;
 const TTL: u8 = 64;
-const TCP_HEADER: u8 = 20;
 
 /// Each connection is a client, and the server that it has connected to.
 pub fn challenge(
@@ -44,32 +41,24 @@ pub fn challenge(
         let socket = within(namespace.fd(), open)??;
         for (client, server) in of_family {
             let to = SocketAddr::new(client.ip(), 0);
-            // A client that misses this gets its reset when it next sends.
-            let _ = rustix::net::sendto(
-                &socket,
-                &syn_ack(*server, *client),
-                SendFlags::DONTWAIT,
-                &to,
-            );
+            if let Some(packet) = syn_ack(*server, *client) {
+                // A client that misses this gets its reset when it next sends.
+                let _ = rustix::net::sendto(&socket, &packet, SendFlags::DONTWAIT, &to);
+            }
         }
     }
     Ok(())
 }
 
-fn syn_ack(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
-    let addresses = [ip_bytes(from.ip()), ip_bytes(to.ip())].concat();
-    let mut tcp = [0; TCP_HEADER as usize];
-    tcp[..2].copy_from_slice(&from.port().to_be_bytes());
-    tcp[2..4].copy_from_slice(&to.port().to_be_bytes());
-    // The header's length, and the flags.
-    tcp[12..14].copy_from_slice(&[0x50, 0x12]);
-    let sum = checksum(&[&addresses[..], &[0, TCP, 0, TCP_HEADER], &tcp].concat());
-    tcp[16..18].copy_from_slice(&sum);
-    // The kernel fills in the length and the checksum of IPv4.
-    let ip: &[u8] = if to.is_ipv6() {
-        &[0x60, 0, 0, 0, 0, TCP_HEADER, TCP, TTL]
-    } else {
-        &[0x45, 0, 0, 0, 0, 0, 0, 0, TTL, TCP, 0, 0]
+/// Returns `None` for addresses of different families.
+fn syn_ack(from: SocketAddr, to: SocketAddr) -> Option<Vec<u8>> {
+    let ip = match (from.ip(), to.ip()) {
+        (IpAddr::V4(from), IpAddr::V4(to)) => PacketBuilder::ipv4(from.octets(), to.octets(), TTL),
+        (IpAddr::V6(from), IpAddr::V6(to)) => PacketBuilder::ipv6(from.octets(), to.octets(), TTL),
+        _ => return None,
     };
-    [ip, &addresses, &tcp].concat()
+    let mut packet = Vec::new();
+    let tcp = ip.tcp(from.port(), to.port(), 0, 0).syn().ack(0);
+    tcp.write_to_vec(&mut packet, &[]).ok()?;
+    Some(packet)
 }

@@ -8,6 +8,7 @@ use tokio::net::UdpSocket;
 
 use crate::echo_socket::{self, READ_LENGTH};
 use crate::icmp::{self, Answer};
+use crate::ip;
 
 /// Sends echo requests of many sizes up to `full` at once. Returns the largest size that is
 /// answered in time.
@@ -17,7 +18,7 @@ pub async fn estimate_path_mtu(node: IpAddr, full: u16, patience: Duration) -> O
     let socket = echo_socket::open(v6).ok()?;
     socket.connect(&SocketAddr::new(node, 0).into()).ok()?;
     for size in (1200..=full).rev().step_by(10).chain([576]) {
-        let length = usize::from(size) - icmp::ip_header(v6);
+        let length = usize::from(size) - ip::header_len(v6);
         // Sending fails if this host's link is too narrow, which is an answer too.
         let _ = socket.send(&icmp::echo_request(v6, own_id, size, length));
     }

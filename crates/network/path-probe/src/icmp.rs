@@ -1,97 +1,59 @@
 //! Echo requests (ping), their replies, and routers' errors about packets that are too big (RFC 792, 1191, 4443).
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
+
+use etherparse::icmpv4::DestUnreachableHeader::FragmentationNeeded;
+use etherparse::{
+    IcmpEchoHeader, Icmpv4Header, Icmpv4Type, Icmpv6Header, Icmpv6Type, IpNumber, Ipv4Header,
+    Ipv6Header,
+};
+
+use crate::ip;
 
 /// Length of the header of an echo request.
 pub const HEADER: usize = 8;
 
-const ECHO: u8 = 8;
-const ECHO_REPLY: u8 = 0;
-const UNREACHABLE: u8 = 3;
-const FRAGMENTATION_NEEDED: u8 = 4;
-const ECHO_V6: u8 = 128;
-const ECHO_REPLY_V6: u8 = 129;
-const TOO_BIG_V6: u8 = 2;
-const IPV4_HEADER: usize = 20;
-const IPV6_HEADER: usize = 40;
-const ICMP: u8 = 1;
-const ICMPV6: u8 = 58;
-
 /// Builds an echo request. `length` does not count the IP header; anything below [`HEADER`] counts as [`HEADER`].
 pub fn echo_request(v6: bool, id: u16, sequence: u16, length: usize) -> Vec<u8> {
-    let data = b"pontoon?".iter().cycle();
-    let data = data.take(length.saturating_sub(HEADER));
-    let mut packet = vec![0; HEADER];
-    packet[0] = if v6 { ECHO_V6 } else { ECHO };
-    packet[4..6].copy_from_slice(&id.to_be_bytes());
-    packet[6..8].copy_from_slice(&sequence.to_be_bytes());
-    packet.extend(data);
-    if !v6 {
-        // For ICMPv6 the kernel computes the checksum.
-        let sum = checksum(&packet);
-        packet[2..4].copy_from_slice(&sum.to_be_bytes());
+    let pattern = b"pontoon?".iter().copied().cycle();
+    let data = Vec::from_iter(pattern.take(length.saturating_sub(HEADER)));
+    let echo = IcmpEchoHeader { id, seq: sequence };
+    if v6 {
+        message_v6(Icmpv6Type::EchoRequest(echo), &data)
+    } else {
+        message_v4(Icmpv4Type::EchoRequest(echo), &data)
     }
-    packet
-}
-
-/// Length of an IP header without options.
-pub(crate) fn ip_header(v6: bool) -> usize {
-    if v6 { IPV6_HEADER } else { IPV4_HEADER }
 }
 
 /// Builds the error that a router sends if our echo request to `to` is longer than the MTU of its next link.
 pub(crate) fn too_big(own: IpAddr, to: IpAddr, id: u16, mtu: u32) -> Vec<u8> {
     let v6 = to.is_ipv6();
-    let mut header = vec![0; ip_header(v6)];
-    let length = u16::try_from(mtu.saturating_add(1)).unwrap_or(u16::MAX);
-    let mut message = vec![0; HEADER];
-    match (own, to) {
-        (IpAddr::V4(own), IpAddr::V4(to)) => {
-            header[0] = 0x45;
-            header[2..4].copy_from_slice(&length.to_be_bytes());
-            // The flag "don't fragment", the time to live and the protocol.
-            (header[6], header[8], header[9]) = (0x40, 64, ICMP);
-            header[12..16].copy_from_slice(&own.octets());
-            header[16..20].copy_from_slice(&to.octets());
-            let sum = checksum(&header);
-            header[10..12].copy_from_slice(&sum.to_be_bytes());
-            (message[0], message[1]) = (UNREACHABLE, FRAGMENTATION_NEEDED);
-            let mtu = u16::try_from(mtu).unwrap_or(u16::MAX);
-            message[6..8].copy_from_slice(&mtu.to_be_bytes());
-        }
-        (own, to) => {
-            (header[0], header[6], header[7]) = (0x60, ICMPV6, 64);
-            header[4..6].copy_from_slice(&length.to_be_bytes());
-            header[8..24].copy_from_slice(&ipv6_octets(own));
-            header[24..40].copy_from_slice(&ipv6_octets(to));
-            message[0] = TOO_BIG_V6;
-            message[4..8].copy_from_slice(&mtu.to_be_bytes());
-        }
+    let protocol = if v6 {
+        IpNumber::IPV6_ICMP
+    } else {
+        IpNumber::ICMP
+    };
+    let short_mtu = u16::try_from(mtu).unwrap_or(u16::MAX);
+    let length = short_mtu.saturating_sub(ip::header_len(v6) as u16) + 1;
+    let mut sent = ip::header(own, to, protocol, length);
+    sent.extend(echo_request(v6, id, 0, HEADER));
+    if v6 {
+        return message_v6(Icmpv6Type::PacketTooBig { mtu }, &sent);
     }
-    message.extend(header);
-    message.extend(echo_request(v6, id, 0, HEADER));
-    if !v6 {
-        let sum = checksum(&message);
-        message[2..4].copy_from_slice(&sum.to_be_bytes());
-    }
-    message
+    let reason = FragmentationNeeded {
+        next_hop_mtu: short_mtu,
+    };
+    message_v4(Icmpv4Type::DestinationUnreachable(reason), &sent)
 }
 
-pub(crate) fn ipv6_octets(address: IpAddr) -> [u8; 16] {
-    match address {
-        IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
-        IpAddr::V6(ip) => ip.octets(),
-    }
+fn message_v4(kind: Icmpv4Type, payload: &[u8]) -> Vec<u8> {
+    let header = Icmpv4Header::with_checksum(kind, payload);
+    [&header.to_bytes()[..], payload].concat()
 }
 
-/// Computes the Internet checksum (RFC 1071).
-pub(crate) fn checksum(packet: &[u8]) -> u16 {
-    let words = packet
-        .chunks(2)
-        .map(|pair| u32::from(pair[0]) << 8 | u32::from(*pair.get(1).unwrap_or(&0)));
-    let sum: u32 = words.sum();
-    let folded = (sum & 0xffff) + (sum >> 16);
-    !((folded & 0xffff) + (folded >> 16)) as u16
+/// Leaves the checksum to the kernel.
+fn message_v6(kind: Icmpv6Type, payload: &[u8]) -> Vec<u8> {
+    [&Icmpv6Header::new(kind).to_bytes()[..], payload].concat()
 }
 
 /// The answer to an echo request, with the request's identifier and sequence number.
@@ -113,42 +75,53 @@ pub enum Answer {
 /// Parses a packet from a raw socket; `None` if it does not answer an echo request. Packets from IPv4 sockets start with the
 /// IP header, those from IPv6 sockets with the ICMPv6 header.
 pub fn parse_answer(v6: bool, packet: &[u8]) -> Option<Answer> {
-    let message = match v6 {
-        true => packet,
-        false => ipv4_payload(packet)?,
-    };
-    let [kind, code] = *message.first_chunk()?;
-    match (v6, kind, code) {
-        (false, ECHO_REPLY, _) | (true, ECHO_REPLY_V6, _) => {
-            let (id, sequence) = id_and_sequence(message)?;
+    if v6 {
+        parse_v6(packet)
+    } else {
+        parse_v4(packet)
+    }
+}
+
+fn parse_v4(packet: &[u8]) -> Option<Answer> {
+    let (_, message) = Ipv4Header::from_slice(packet).ok()?;
+    let (header, sent) = Icmpv4Header::from_slice(message).ok()?;
+    match header.icmp_type {
+        Icmpv4Type::EchoReply(IcmpEchoHeader { id, seq: sequence }) => {
             Some(Answer::Reply { id, sequence })
         }
-        (false, UNREACHABLE, FRAGMENTATION_NEEDED) => {
-            let sent = message.get(HEADER..)?;
-            let to = Ipv4Addr::from(*sent.get(16..)?.first_chunk::<4>()?);
-            let request = ipv4_payload(sent).filter(|r| r.first() == Some(&ECHO))?;
-            let (id, sequence) = id_and_sequence(request)?;
-            let mtu = u16::from_be_bytes(*message.get(6..)?.first_chunk()?).into();
-            let to = to.into();
+        Icmpv4Type::DestinationUnreachable(FragmentationNeeded { next_hop_mtu }) => {
+            let (ip, request) = Ipv4Header::from_slice(sent).ok()?;
+            let (request, _) = Icmpv4Header::from_slice(request).ok()?;
+            let Icmpv4Type::EchoRequest(echo) = request.icmp_type else {
+                return None;
+            };
             Some(Answer::TooBig {
-                to,
-                id,
-                sequence,
-                mtu,
+                to: ip.destination.into(),
+                id: echo.id,
+                sequence: echo.seq,
+                mtu: next_hop_mtu.into(),
             })
         }
-        (true, TOO_BIG_V6, _) => {
-            let sent = message.get(HEADER..)?;
-            let to = Ipv6Addr::from(*sent.get(24..)?.first_chunk::<16>()?);
-            let request = sent.get(IPV6_HEADER..)?;
-            let (id, sequence) =
-                id_and_sequence(request).filter(|_| request.first() == Some(&ECHO_V6))?;
-            let mtu = u32::from_be_bytes(*message.get(4..)?.first_chunk()?);
-            let to = to.into();
+        _ => None,
+    }
+}
+
+fn parse_v6(message: &[u8]) -> Option<Answer> {
+    let (header, sent) = Icmpv6Header::from_slice(message).ok()?;
+    match header.icmp_type {
+        Icmpv6Type::EchoReply(IcmpEchoHeader { id, seq: sequence }) => {
+            Some(Answer::Reply { id, sequence })
+        }
+        Icmpv6Type::PacketTooBig { mtu } => {
+            let (ip, request) = Ipv6Header::from_slice(sent).ok()?;
+            let (request, _) = Icmpv6Header::from_slice(request).ok()?;
+            let Icmpv6Type::EchoRequest(echo) = request.icmp_type else {
+                return None;
+            };
             Some(Answer::TooBig {
-                to,
-                id,
-                sequence,
+                to: ip.destination.into(),
+                id: echo.id,
+                sequence: echo.seq,
                 mtu,
             })
         }
@@ -156,19 +129,20 @@ pub fn parse_answer(v6: bool, packet: &[u8]) -> Option<Answer> {
     }
 }
 
-/// Returns what follows an IPv4 header.
-pub(crate) fn ipv4_payload(packet: &[u8]) -> Option<&[u8]> {
-    packet.get(usize::from(packet.first()? & 0x0f) * 4..)
-}
-
-fn id_and_sequence(message: &[u8]) -> Option<(u16, u16)> {
-    let [a, b, c, d] = *message.get(4..)?.first_chunk()?;
-    Some((u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d])))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv6Addr;
+
+    use etherparse::checksum::Sum16BitWords;
+
     use super::*;
+
+    const ECHO_REPLY: u8 = 0;
+    const ECHO_REPLY_V6: u8 = 129;
+
+    fn checksum(bytes: &[u8]) -> u16 {
+        Sum16BitWords::new().add_slice(bytes).ones_complement()
+    }
 
     fn with_ipv4_header(to: [u8; 4], message: &[u8]) -> Vec<u8> {
         [&[0x45; 1][..], &[0; 15], &to, message].concat()

@@ -26,6 +26,7 @@ mod estimate;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod icmp;
+mod ip;
 mod mark;
 mod offload;
 mod path_mtu;

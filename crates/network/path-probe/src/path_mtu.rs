@@ -17,6 +17,7 @@ use tokio::net::UdpSocket;
 
 use crate::echo_socket::{self, READ_LENGTH};
 use crate::icmp::{self, Answer};
+use crate::ip;
 use crate::prober::{EchoRequest, PERIOD, Prober};
 use crate::tunnels::{InnerPath, PathChange, Tunnels};
 
@@ -186,7 +187,7 @@ fn open(own: IpAddr) -> io::Result<(std::net::UdpSocket, std::net::UdpSocket)> {
 impl IcmpSocket {
     async fn send_request(&self, request: EchoRequest) -> io::Result<()> {
         let v6 = request.node.is_ipv6();
-        let length = (request.size as usize).saturating_sub(icmp::ip_header(v6));
+        let length = (request.size as usize).saturating_sub(ip::header_len(v6));
         let message = icmp::echo_request(v6, self.id, request.sequence, length);
         self.send(request.node, &message).await
     }

@@ -7,20 +7,18 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use engine_types::Result;
+use etherparse::checksum::Sum16BitWords;
+use etherparse::{IpNumber, Ipv4Header, TcpHeader, TcpHeaderSlice};
 use netstate::{KernelNetwork, frame};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::time::timeout;
 
 use super::ingress_path::{ANSWER_TIMEOUT, CLOSED_PORT, IngressPath, TRIES, failed};
-use crate::icmp::{checksum, ipv4_payload, ipv6_octets};
+use crate::ip;
 
 /// Data bytes of a segment: fits any path.
 const SEGMENT: u16 = 512;
 const SEGMENTS: u16 = 8;
-const TCP: u8 = 6;
-const HEADER: usize = 20;
-const RST: u8 = 4;
-const PSH: u8 = 8;
 
 /// Whether the end of a packet arrives. A `long` one must be split into segments on the way, a short one is a single segment.
 pub(super) async fn is_answered(
@@ -69,41 +67,18 @@ pub(super) async fn is_answered(
 /// Builds an IP packet with a TCP segment. It has no `ACK` flag, so the reset has an acknowledgement number. The TCP checksum
 /// field holds the sum of the pseudo-header, as [`frame::send_tcp`] wants it.
 fn packet((own, port): (IpAddr, u16), to: IpAddr, first: u32, length: u16) -> Vec<u8> {
-    let tcp = HEADER as u16 + length;
-    let mut pseudo = Vec::new();
-    let mut packet = match (own, to) {
-        (IpAddr::V4(own), IpAddr::V4(to)) => {
-            let addresses = [own.octets(), to.octets()].concat();
-            pseudo.extend(&addresses);
-            // Version and header length; total length; the flag "don't fragment"; time to live, protocol, checksum.
-            let mut header = vec![0x45, 0];
-            header.extend((20 + tcp).to_be_bytes());
-            header.extend([0, 0, 0x40, 0, 64, TCP, 0, 0]);
-            header.extend(addresses);
-            let sum = checksum(&header);
-            header[10..12].copy_from_slice(&sum.to_be_bytes());
-            header
-        }
-        (own, to) => {
-            let addresses = [ipv6_octets(own), ipv6_octets(to)].concat();
-            pseudo.extend(&addresses);
-            let mut header = vec![0x60, 0, 0, 0];
-            header.extend(tcp.to_be_bytes());
-            header.extend([TCP, 64]);
-            header.extend(addresses);
-            header
-        }
-    };
-    pseudo.extend([0, TCP]);
-    pseudo.extend(tcp.to_be_bytes());
-    packet.extend(port.to_be_bytes());
-    packet.extend(CLOSED_PORT.to_be_bytes());
-    packet.extend(first.to_be_bytes());
-    packet.extend(0_u32.to_be_bytes());
-    // Header length, flags, window; checksum; urgent pointer.
-    packet.extend([5 << 4, PSH, 0xff, 0xff]);
-    packet.extend((!checksum(&pseudo)).to_be_bytes());
-    packet.extend([0, 0]);
+    let mut tcp = TcpHeader::new(port, CLOSED_PORT, first, u16::MAX);
+    tcp.psh = true;
+    let tcp_length = tcp.header_len_u16() + length;
+    let mut packet = ip::header(own, to, IpNumber::TCP, tcp_length);
+    // The header of either family ends with the two addresses.
+    let addresses = if own.is_ipv6() { 32 } else { 8 };
+    let pseudo_header = Sum16BitWords::new()
+        .add_slice(&packet[packet.len() - addresses..])
+        .add_2bytes([0, IpNumber::TCP.0])
+        .add_2bytes(tcp_length.to_be_bytes());
+    tcp.checksum = !u16::from_be(pseudo_header.ones_complement());
+    packet.extend(tcp.to_bytes());
     packet.extend((0..length).map(|n| n as u8));
     packet
 }
@@ -111,18 +86,25 @@ fn packet((own, port): (IpAddr, u16), to: IpAddr, first: u32, length: u16) -> Ve
 /// Parses a packet from a raw TCP socket; `None` if it is no reset. Returns its destination port and acknowledgement number.
 /// Packets from IPv4 sockets start with the IP header, those from IPv6 sockets with the TCP header.
 pub(crate) fn parse_reset(v6: bool, packet: &[u8]) -> Option<(u16, u32)> {
-    let header: [u8; HEADER] = match v6 {
-        true => *packet.first_chunk()?,
-        false => *ipv4_payload(packet)?.first_chunk()?,
+    let segment = match v6 {
+        true => packet,
+        false => Ipv4Header::from_slice(packet).ok()?.1,
     };
-    let [_, _, a, b, _, _, _, _, c, d, e, f, _, flags, ..] = header;
-    let acknowledged = u32::from_be_bytes([c, d, e, f]);
-    (flags & RST != 0).then_some((u16::from_be_bytes([a, b]), acknowledged))
+    let tcp = TcpHeaderSlice::from_slice(segment).ok()?;
+    tcp.rst()
+        .then(|| (tcp.destination_port(), tcp.acknowledgment_number()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const TCP: u8 = 6;
+    const HEADER: usize = 20;
+
+    fn checksum(bytes: &[u8]) -> u16 {
+        u16::from_be(Sum16BitWords::new().add_slice(bytes).ones_complement())
+    }
 
     #[test]
     fn probe_has_valid_checksums() {
