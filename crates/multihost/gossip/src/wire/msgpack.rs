@@ -2,6 +2,8 @@
 //!
 //! The encoder writes exactly the same bytes as Docker's encoder. The decoder also accepts the forms that other versions of
 //! Docker write (signed integers, `str8`, `bin`) and keys in any order, and skips unknown fields.
+//!
+//! rmp-serde does not fit: raw bytes follow the maps in a stream, and only its slow, copying reader tells where a map ends.
 
 use rmp::Marker;
 
