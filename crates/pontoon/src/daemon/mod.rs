@@ -340,7 +340,6 @@ fn cluster_config(
         stand_in: stand_in.clone(),
         engine_api: manager_connections,
         manager_access: settings.manager_access.unwrap_or(true),
-        reserves_limits: settings.swarm_endpoint_reserves_limits,
         tunnels,
         plugins,
     })

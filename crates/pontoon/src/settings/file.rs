@@ -60,6 +60,11 @@ pub fn merge(options: &mut Options, path: &Path, must_exist: bool) -> Result<Vec
             (_, value) => drop(file.insert(key, value)),
         }
     }
+    if file.contains_key("swarm-endpoint-reserves-limits") {
+        bail!(
+            "swarm-endpoint-reserves-limits is no longer a setting: remove it, and reserve a container's memory with --memory-reservation"
+        );
+    }
     let unknown: Vec<_> = file
         .keys()
         .filter(|key| flag(key).is_none())

@@ -173,7 +173,6 @@ pub static FLAGS: &[Flag] = &[
     supported("swarm-default-advertise-addr", Value, "Default address or interface to advertise in a swarm"),
     supported("swarm-discovery", Value, "Join, as a worker, the swarm that this key-value store names: etcd://, consul:// or zk://HOST:PORT[/PREFIX]. Whoever can read the store can join (Pontoon only)"),
     supported("swarm-endpoint", List, "On a manager, serve the whole swarm as one engine at unix:///path, or with --tlsverify at tcp://host:port (Pontoon only)").key("swarm-endpoints"),
-    supported("swarm-endpoint-reserves-limits", Bool, "On the swarm socket, count --cpus and --memory as reservations, and refuse a container if no node has room for them (Pontoon only)"),
     supported("swarm-master", Bool, "With --swarm-discovery, create the swarm and keep its address and its workers' token in the store (Pontoon only)"),
     supported("swarm-store", Value, "Keep the objects of swarms in a key-value store instead of on the managers: etcd://, consul:// or zk://HOST:PORT[,HOST:PORT][/PREFIX] (Pontoon only)"),
     supported("swarm-store-opt", List, "Option of the swarm store: kv.cacertfile=, kv.certfile=, kv.keyfile=, kv.username= or kv.passwordfile= (Pontoon only)").key("swarm-store-opts"),

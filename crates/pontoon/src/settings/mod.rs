@@ -57,7 +57,6 @@ pub struct Settings {
     pub hosts: Vec<String>,
     /// Where the whole swarm is served as one engine.
     pub swarm_endpoints: Vec<String>,
-    pub swarm_endpoint_reserves_limits: bool,
     /// Managers may use this node's API. `None` if the user has not said.
     pub manager_access: Option<bool>,
     pub tunnel_excluded_interfaces: Vec<String>,
@@ -208,7 +207,6 @@ impl Settings {
             pidfile: options.path("pidfile", "/run/pontoon.pid"),
             hosts: hosts(options)?,
             swarm_endpoints: swarm_endpoints(options)?,
-            swarm_endpoint_reserves_limits: options.bool("swarm-endpoint-reserves-limits", false),
             tunnel_excluded_interfaces: excluded_interfaces(options)?,
             manager_access: options
                 .is_set("manager-access")

@@ -401,3 +401,9 @@ fn mistakes_in_formerly_ignored_settings_fail_only_the_validation() {
         assert_eq!(format!("{settings:?}"), defaults, "{flag}");
     }
 }
+
+#[test]
+fn a_removed_setting_names_its_replacement() {
+    let error = error(&[], Some(r#"{"swarm-endpoint-reserves-limits": true}"#));
+    assert!(error.contains("remove it, and reserve"), "{error}");
+}

@@ -15,17 +15,10 @@ struct Client([Host; 3]);
 impl Client {
     /// Only h1 gets the image `busybox`.
     fn start() -> (TestLab, Self) {
-        Self::with_flags(&[])
-    }
-
-    fn with_flags(flags: &[&str]) -> (TestLab, Self) {
         let lab = TestLab::without_daemons(&[3]);
         let client = Self(lab.hosts());
         let [h1, h2, h3] = &client.0;
-        start_daemon(
-            h1,
-            &[&["--swarm-endpoint", &client.address()], flags].concat(),
-        );
+        start_daemon(h1, &["--swarm-endpoint", &client.address()]);
         start_daemon(h2, &["--label", "disk=ssd"]);
         start_daemon(h3, &[]);
         h1.import_busybox().unwrap();
@@ -108,11 +101,11 @@ fn containers_go_where_they_fit() {
 }
 
 #[lab::test(full)]
-fn scripts_find_volumes_on_the_manager_and_can_have_limits_reserved() {
+fn scripts_find_volumes_on_the_manager() {
     if skip_on_docker("Docker has no endpoint for the whole swarm") {
         return;
     }
-    let (lab, client) = Client::with_flags(&["--swarm-endpoint-reserves-limits"]);
+    let (lab, client) = Client::start();
     let h1 = &client.0[0];
     // Without its volume, the database would go to an emptier node.
     client.places("--name h1/other", "h1");
@@ -122,15 +115,6 @@ fn scripts_find_volumes_on_the_manager_and_can_have_limits_reserved() {
     client.ok("docker run --name db -v data:/data busybox sh -c 'echo orders >/data/table'");
     assert_eq!(client.nodes("name=db"), "h1");
     assert_eq!(h1.ok(&format!("cat {folder}/table")), "orders");
-
-    let memory: u64 = h1.ok("docker info -f '{{.MemTotal}}'").parse().unwrap();
-    let limit = format!("--cpus 0.5 -m {}", memory / 3 * 2);
-    assert_eq!(client.race("memory", &limit), "h1 h2 h3");
-    client.refuses(&limit, "insufficient resources on 3 nodes");
-    assert_eq!(
-        client.ok("docker info | awk '/Reserved CPUs/ { print $4 }' | xargs"),
-        "0.5 0.5 0.5"
-    );
 
     h1.ok(&format!(
         "{CREATE_SERVICE} --name web --constraint node.hostname==h2 busybox sleep 600"

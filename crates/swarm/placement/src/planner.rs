@@ -68,15 +68,13 @@ pub struct Planner {
     /// The same, if all containers used up their limits.
     peak_loads: NodeLoads,
     wanted: Usage,
-    /// A container reserves its limits, and not only `--memory-reservation`.
-    reserves_limits: bool,
     /// The wanted ports that are in use on some node. Ranges are too long to list all others.
     contested: BTreeSet<(i32, u32)>,
 }
 
 impl Planner {
     /// Returns a planner that has counted all tasks.
-    pub fn new(state: State, wanted: Usage, reserves_limits: bool) -> Result<Self> {
+    pub fn new(state: State, wanted: Usage) -> Result<Self> {
         let mut loads = NodeLoads::default();
         let mut contested = BTreeSet::new();
         for task in state.tasks.values() {
@@ -103,7 +101,6 @@ impl Planner {
             peak_loads: loads.clone(),
             loads,
             wanted,
-            reserves_limits,
             contested,
         })
     }
@@ -113,19 +110,9 @@ impl Planner {
         let mut wanted = self.wanted.ports.iter();
         let port = wanted.find_map(|a| usage.ports.iter().find_map(|b| a.conflict(b)));
         self.contested.extend(port);
-        let reservation = self.reservation(usage);
+        let reservation = usage.reservation();
         self.loads.add(&reservation.task(node_id, port.iter()));
         self.peak_loads.add(&usage.task(node_id, port.iter()));
-    }
-
-    /// Returns the part of a container's share that no other container may count on.
-    fn reservation(&self, usage: &Usage) -> Usage {
-        let mut reservation = usage.clone();
-        if !self.reserves_limits {
-            reservation.nano_cpus = 0;
-            reservation.memory = usage.reserved_memory;
-        }
-        reservation
     }
 
     /// Returns the nano CPUs and the bytes of memory that are reserved on a node.
@@ -141,7 +128,7 @@ impl Planner {
         if resources.is_some_and(|all| all.nano_cpus < self.wanted.nano_cpus) {
             return Err(Refusal::Resources);
         }
-        let reservation = self.reservation(&self.wanted);
+        let reservation = self.wanted.reservation();
         let mut task = reservation.task(node_id, self.contested.iter());
         if task.service_id.is_empty() {
             // Containers without a group are no replicas of each other.
@@ -217,6 +204,15 @@ impl Usage {
             memory: host.resources.memory.max(host.resources.memory_reservation),
             reserved_memory: host.resources.memory_reservation,
             ports,
+        }
+    }
+
+    /// Returns the part of the share that no other container may count on.
+    fn reservation(&self) -> Self {
+        Self {
+            nano_cpus: 0,
+            memory: self.reserved_memory,
+            ..self.clone()
         }
     }
 

@@ -161,7 +161,6 @@ fn place<'a>(hosts: &'a [Host], binds: &[&str]) -> Option<&'a Host> {
             memory: 2 * MEMORY,
             ..Usage::default()
         },
-        false,
     )
     .unwrap();
     let needs = Needs::read(Vec::new(), &planner, "", &mut request).unwrap();
@@ -255,7 +254,7 @@ fn a_record_is_bounded_and_keeps_unknown_entries() {
 fn a_request_reads_back_as_it_was_sent() {
     let sent = json!({"Env": ["constraint:node==h2", "A=b"], "HostConfig": {"Binds": ["h2/data:/data", "database:/db"]}});
     let mut request: CreateRequest = serde_json::from_value(sent.clone()).unwrap();
-    let planner = Planner::new(State::default(), Usage::default(), false).unwrap();
+    let planner = Planner::new(State::default(), Usage::default()).unwrap();
     let h2 = NodeEngine {
         name: "h2".into(),
         ..NodeEngine::default()

@@ -30,8 +30,6 @@ pub struct Config {
     pub engine_api: swarm::engine_stream::Connections,
     /// Whether the managers of other nodes may use it.
     pub manager_access: bool,
-    /// On the swarm's endpoint, `--cpus` and `--memory` count as reservations.
-    pub reserves_limits: bool,
     pub tunnels: Tunnels,
     pub plugins: Plugins,
     pub stand_in: stand_in::StandIn,

@@ -13,8 +13,7 @@ use crate::node::Cluster;
 impl Cluster {
     /// Needs no quorum.
     pub fn planner(&self, wanted: Usage) -> Result<Planner> {
-        let reserves_limits = self.node.config.reserves_limits;
-        Planner::new(self.manager()?.view(), wanted, reserves_limits)
+        Planner::new(self.manager()?.view(), wanted)
     }
 
     /// Needs no quorum.
