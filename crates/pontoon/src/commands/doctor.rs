@@ -40,15 +40,21 @@ pub async fn run(matches: &ArgMatches) -> Result<bool> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let given = matches.get_many::<String>("flags");
     let flags = given.map(|flags| flags.cloned().collect());
-    let mut settings = read_settings(flags);
+    let mut mistakes = Vec::new();
+    let mut settings = read_settings(flags, &mut mistakes);
     if let Ok(settings) = &mut settings {
         match settings.check_files() {
             Ok(warnings) => settings.warnings.extend(warnings),
-            Err(error) => settings.mistakes.push(format!("{error:#}")),
+            Err(error) => mistakes.push(format!("{error:#}")),
         }
     }
     let host = client::local_host(matches);
-    let report = doctor::check(&installation(settings), &host, client::agent(matches)).await;
+    let report = doctor::check(
+        &installation(settings, mistakes),
+        &host,
+        client::agent(matches),
+    )
+    .await;
     if wants_json(matches) {
         println!("{}", serde_json::to_string(&report)?);
     } else {
@@ -59,7 +65,7 @@ pub async fn run(matches: &ArgMatches) -> Result<bool> {
 
 /// Without `given` flags, it takes those of the running daemon, or else those of its unit. The latter are checked in any case,
 /// because the next start uses them.
-fn read_settings(given: Option<Vec<String>>) -> Result<Settings> {
+fn read_settings(given: Option<Vec<String>>, mistakes: &mut Vec<String>) -> Result<Settings> {
     let read = |flags: Vec<String>| Settings::with_flags(flags.iter().map(String::as_str));
     if let Some(flags) = given {
         return read(flags);
@@ -69,19 +75,18 @@ fn read_settings(given: Option<Vec<String>>) -> Result<Settings> {
     // A host without the unit may name its sockets in `daemon.json`.
     flags.retain(|flag| flag != unit::SOCKET_FLAG);
     let next = read(flags);
-    let mut settings = match (daemon_flags(KERNEL_MARK), next) {
+    let settings = match (daemon_flags(KERNEL_MARK), next) {
         (None, next) => next?,
         (Some(flags), Ok(_)) => read(flags)?,
         (Some(flags), Err(error)) => {
-            let mut running = read(flags)?;
             let mistake = format!(
                 "the daemon would not start with the flags in {OWN_ENVIRONMENT} or in its unit: {error:#}"
             );
-            running.mistakes.push(mistake);
-            running
+            mistakes.push(mistake);
+            read(flags)?
         }
     };
-    settings.mistakes.extend(file.dropped);
+    mistakes.extend(file.dropped);
     Ok(settings)
 }
 
@@ -104,7 +109,7 @@ fn print(report: &Report) {
     }
 }
 
-fn installation(settings: Result<Settings>) -> Installation {
+fn installation(settings: Result<Settings>, mistakes: Vec<String>) -> Installation {
     let data_root = match &settings {
         Ok(settings) => settings.data_root.clone(),
         Err(_) => DATA_ROOT.into(),
@@ -115,7 +120,7 @@ fn installation(settings: Result<Settings>) -> Installation {
             runtime: settings.runtimes.get(&settings.default_runtime).cloned(),
             containers: settings.container_defaults,
             accepts_forwarding: settings.firewall.ipv4 && settings.firewall_accept,
-            mistakes: settings.mistakes,
+            mistakes,
             warnings: settings.warnings,
         }),
         has_dockers_files: data_root::is_dockers(&data_root),

@@ -170,7 +170,6 @@ fn request(matches: &ArgMatches) -> Result<Request> {
         request.exec_root.clone_from(&settings.exec_root);
     }
     let daemon = settings.and_then(|settings| {
-        settings.refuse_mistakes()?;
         engine::find_program("conmon").context("conmon is not installed")?;
         Ok(engine_config(&settings))
     });

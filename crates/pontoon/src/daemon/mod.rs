@@ -62,7 +62,6 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let mut settings = Settings::read(matches)?;
     if matches.get_one::<bool>("validate") == Some(&true) {
-        settings.refuse_mistakes()?;
         settings.check_networks()?;
         // Provisioning may bring these files later.
         let files = settings
@@ -83,9 +82,6 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     }
     for warning in docker_info::confinement_warnings() {
         warn!("{warning}");
-    }
-    for mistake in &settings.mistakes {
-        warn!("ignoring a setting: {mistake}");
     }
     ulimits::raise_open_files(&mut settings.container_defaults.ulimits)?;
     // Containers must be able to read files like /etc/hosts, whatever umask the daemon was started with.

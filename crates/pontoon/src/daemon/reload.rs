@@ -44,7 +44,6 @@ impl Reload<'_> {
 
     async fn apply(&mut self) -> Result<()> {
         let new = Settings::read(self.matches)?;
-        new.refuse_mistakes()?;
         anyhow::ensure!(
             new.discovery == self.settings.discovery,
             "a change of swarm-discovery needs a restart"

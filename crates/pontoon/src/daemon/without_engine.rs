@@ -79,7 +79,6 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         flags.extend(values.map(|value| format!("--{name}={}", value.display())));
     }
     let settings = Settings::with_flags(flags.iter().map(String::as_str))?;
-    settings.refuse_mistakes()?;
     ensure!(
         settings.mesh.is_some(),
         "name the mesh with --mesh and --mesh-password-file"

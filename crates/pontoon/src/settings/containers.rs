@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::str::FromStr as _;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use engine_types::container::LogConfig;
 
 use super::options::Options;
-use super::problems::Problems;
 use crate::ulimits;
 
-pub fn defaults(options: &Options, problems: &mut Problems) -> Result<engine::Defaults> {
+pub fn defaults(options: &Options) -> Result<engine::Defaults> {
     let builtin = engine::Defaults::default();
     let ipc_mode = options
         .non_empty("default-ipc-mode")
@@ -21,15 +20,13 @@ pub fn defaults(options: &Options, problems: &mut Problems) -> Result<engine::De
             "IPC mode \"{ipc_mode}\" is not supported as default value; use \"shareable\" or \"private\""
         );
     }
-    let cgroupns_mode = match options.value("default-cgroupns-mode") {
-        Some(mode) if !matches!(mode.as_str(), "" | "private" | "host") => Err(anyhow!(
-            "invalid default cgroup namespace ({mode}): use \"host\" or \"private\""
-        )),
-        mode => Ok(mode.unwrap_or_default()),
-    };
+    let cgroupns_mode = options.value("default-cgroupns-mode").unwrap_or_default();
+    if !matches!(cgroupns_mode.as_str(), "" | "private" | "host") {
+        bail!("invalid default cgroup namespace ({cgroupns_mode}): use \"host\" or \"private\"");
+    }
     let shm_size = match options.non_empty("default-shm-size") {
-        Some(size) => engine::parse_size(&size).context("invalid --default-shm-size"),
-        None => Ok(builtin.shm_size),
+        Some(size) => engine::parse_size(&size).context("invalid --default-shm-size")?,
+        None => builtin.shm_size,
     };
     let ulimits = options.list("default-ulimits");
     Ok(engine::Defaults {
@@ -40,8 +37,8 @@ pub fn defaults(options: &Options, problems: &mut Problems) -> Result<engine::De
         init: options.bool("init", false),
         init_path: options.non_empty("init-path").map(PathBuf::from),
         ipc_mode,
-        cgroupns_mode: problems.tolerate(cgroupns_mode).unwrap_or_default(),
-        shm_size: problems.tolerate(shm_size).unwrap_or(builtin.shm_size),
+        cgroupns_mode,
+        shm_size,
         stop_timeout: match options.non_empty("default-stop-timeout") {
             Some(seconds) => u32::from_str(&seconds)
                 .with_context(|| format!("invalid default stop timeout: {seconds}"))?
@@ -55,22 +52,17 @@ pub fn defaults(options: &Options, problems: &mut Problems) -> Result<engine::De
             Some(path) => disk::read_text(path)
                 .with_context(|| format!("opening seccomp profile ({path}) failed"))?,
         },
-        log: log(options, problems).unwrap_or(LogConfig {
-            config: Some(BTreeMap::new()),
-            ..builtin.log
-        }),
+        log: log(options)?,
     })
 }
 
-pub fn cgroup_parent(options: &Options, problems: &mut Problems) -> String {
+pub fn cgroup_parent(options: &Options, warnings: &mut Vec<String>) -> String {
     let mut driver = None;
     for option in options.list("exec-opts") {
         match option.to_lowercase().replace(' ', "").as_str() {
             "native.cgroupdriver=cgroupfs" => driver = Some("cgroupfs"),
             "native.cgroupdriver=systemd" => driver = Some("systemd"),
-            _ => problems
-                .warnings
-                .push(format!("--exec-opt {option} has no effect")),
+            _ => warnings.push(format!("--exec-opt {option} has no effect")),
         }
     }
     let default = || engine::default_cgroup_parent(driver != Some("cgroupfs")).into();
@@ -78,15 +70,14 @@ pub fn cgroup_parent(options: &Options, problems: &mut Problems) -> String {
     if let Some(driver) = driver
         && (driver == "systemd") != engine::is_systemd_cgroup(&parent)
     {
-        problems.warnings.push(format!(
+        warnings.push(format!(
             "--exec-opt native.cgroupdriver={driver} has no effect: the cgroup parent is {parent}"
         ));
     }
     parent
 }
 
-/// Returns `None` if the driver or its options cannot be used.
-fn log(options: &Options, problems: &mut Problems) -> Option<LogConfig> {
+fn log(options: &Options) -> Result<LogConfig> {
     let default = engine::Defaults::default().log;
     let driver = options.non_empty("log-driver");
     let driver_options = options.list("log-opts").into_iter().map(|option| {
@@ -94,21 +85,20 @@ fn log(options: &Options, problems: &mut Problems) -> Option<LogConfig> {
         (key.to_owned(), value.to_owned())
     });
     let log = LogConfig {
-        r#type: driver.unwrap_or_else(|| default.r#type.clone()),
+        r#type: driver.unwrap_or(default.r#type),
         config: Some(driver_options.collect()),
     };
     // dockerd has more drivers.
     let driver = log.r#type.as_str();
     if driver != "none" && !engine::LOG_DRIVERS.contains(&driver) && !engine::is_log_plugin(driver)
     {
-        problems.warnings.push(format!(
-            "log driver {driver} is not supported: containers' logs stay on this host, with driver {}",
-            default.r#type
-        ));
-        return None;
+        bail!(
+            "log driver {driver} is not supported: use a log plugin, or one of {}",
+            engine::LOG_DRIVERS.join(", ")
+        );
     }
-    problems.tolerate(engine::check_log(&log).context("failed to set log opts"))?;
-    Some(log)
+    engine::check_log(&log).context("failed to set log opts")?;
+    Ok(log)
 }
 
 /// Returns the OCI runtimes, name to path: those that are always known, and those of `--add-runtime`.

@@ -27,7 +27,6 @@ pub mod flags;
 mod mesh;
 mod network;
 mod options;
-mod problems;
 pub mod proxies;
 mod registries;
 mod swarm_store;
@@ -39,7 +38,6 @@ use self::flags::{FLAGS, Flag, Support};
 pub use self::mesh::Mesh;
 pub use self::network::SubnetLease;
 use self::options::Options;
-use self::problems::Problems;
 pub use self::swarm_store::SwarmStore;
 pub use self::tls::Tls;
 use crate::{data_root, listen};
@@ -118,8 +116,6 @@ pub struct Settings {
     pub mesh: Option<Mesh>,
     /// Problems to log once the log is open.
     pub warnings: Vec<String>,
-    /// Invalid values that the daemon starts without.
-    pub mistakes: Vec<String>,
 }
 
 impl Settings {
@@ -176,19 +172,7 @@ impl Settings {
         Ok(flaws.iter().map(|flaw| format!("{flag}: {flaw}")).collect())
     }
 
-    /// Fails if there are mistakes. For `--validate` and reloading, where that takes no host down.
-    pub fn refuse_mistakes(&self) -> Result<()> {
-        if !self.mistakes.is_empty() {
-            bail!("{}", self.mistakes.join("; "));
-        }
-        Ok(())
-    }
-
-    fn parse(options: &Options, warnings: Vec<String>) -> Result<Self> {
-        let mut problems = Problems {
-            warnings,
-            mistakes: Vec::new(),
-        };
+    fn parse(options: &Options, mut warnings: Vec<String>) -> Result<Self> {
         // As in dockerd, an empty value stands for the default.
         let text = |key, default: &str| options.non_empty(key).unwrap_or_else(|| default.into());
         let debug = options.bool("debug", false);
@@ -245,17 +229,17 @@ impl Settings {
             generic_resources: swarm_node::generic_resources(
                 &options.list("node-generic-resources"),
             )?,
-            cgroup_parent: containers::cgroup_parent(options, &mut problems),
+            cgroup_parent: containers::cgroup_parent(options, &mut warnings),
             runtimes,
             default_runtime,
             prefers_crun: options.non_empty("default-runtime").is_none(),
             crun_under_systemd: options.bool("crun-under-systemd", false),
-            container_defaults: containers::defaults(options, &mut problems)?,
+            container_defaults: containers::defaults(options)?,
             seccomp_profile: options
                 .non_empty("seccomp-profile")
                 .unwrap_or_else(|| "builtin".into()),
-            registries: registries::registries(options, &mut problems),
-            transfers: registries::transfers(options, &mut problems),
+            registries: registries::registries(options, &mut warnings)?,
+            transfers: registries::transfers(options)?,
             plugin_dirs: match options.list("plugin-dirs") {
                 none if none.is_empty() => plugin_client::default_dirs(),
                 dirs => dirs.into_iter().map(PathBuf::from).collect(),
@@ -285,8 +269,7 @@ impl Settings {
             swarm_store: swarm_store::swarm_store(options)?,
             cluster_store: cluster_store::cluster_store(options)?,
             mesh: mesh::read(options)?,
-            warnings: problems.warnings,
-            mistakes: problems.mistakes,
+            warnings,
         })
     }
 }

@@ -6,22 +6,20 @@ use anyhow::{Result, anyhow, bail};
 use engine::Transfers;
 
 use super::options::Options;
-use super::problems::Problems;
 use super::proxies;
 
-pub fn registries(options: &Options, problems: &mut Problems) -> registry::Settings {
+pub fn registries(options: &Options, warnings: &mut Vec<String>) -> Result<registry::Settings> {
     let mut settings = registry::Settings {
         proxies: proxies::read(options),
         ..registry::Settings::default()
     };
     for url in options.list("registry-mirrors") {
-        settings.mirrors.extend(problems.tolerate(mirror(&url)));
+        settings.mirrors.push(mirror(&url)?);
     }
     for entry in options.list("insecure-registries") {
-        let host = insecure_registry(&entry, &mut problems.warnings);
-        settings.insecure.extend(problems.tolerate(host));
+        settings.insecure.push(insecure_registry(&entry, warnings)?);
     }
-    settings
+    Ok(settings)
 }
 
 /// Splits a URL of HTTP or HTTPS into the scheme and the rest, without a slash at its end.
@@ -55,24 +53,26 @@ fn insecure_registry(entry: &str, warnings: &mut Vec<String>) -> Result<String> 
 }
 
 /// As in dockerd, zero downloads or uploads at once means any number, and zero attempts the default.
-pub fn transfers(options: &Options, problems: &mut Problems) -> Transfers {
+pub fn transfers(options: &Options) -> Result<Transfers> {
     let default = Transfers::default();
-    let mut at_once = |key, default| match number(options, key, problems) {
-        Some(0) => usize::MAX,
-        number => number.unwrap_or(default),
+    let at_once = |key, default| match number(options, key)? {
+        Some(0) => anyhow::Ok(usize::MAX),
+        number => Ok(number.unwrap_or(default)),
     };
-    Transfers {
-        downloads: at_once("max-concurrent-downloads", default.downloads),
-        uploads: at_once("max-concurrent-uploads", default.uploads),
-        download_attempts: match number(options, "max-download-attempts", problems) {
+    Ok(Transfers {
+        downloads: at_once("max-concurrent-downloads", default.downloads)?,
+        uploads: at_once("max-concurrent-uploads", default.uploads)?,
+        download_attempts: match number(options, "max-download-attempts")? {
             None | Some(0) => default.download_attempts,
             Some(attempts) => attempts,
         },
-    }
+    })
 }
 
-fn number<T: FromStr>(options: &Options, key: &str, problems: &mut Problems) -> Option<T> {
-    let text = options.value(key)?;
+fn number<T: FromStr>(options: &Options, key: &str) -> Result<Option<T>> {
+    let Some(text) = options.value(key) else {
+        return Ok(None);
+    };
     let invalid = |_| anyhow!("invalid {}: {text}", key.replace('-', " "));
-    problems.tolerate(text.parse().map_err(invalid))
+    text.parse().map(Some).map_err(invalid)
 }

@@ -344,16 +344,13 @@ fn insecure_registries_may_have_a_scheme() {
     let settings = read(&[], Some(file)).unwrap();
     let insecure = &settings.registries.insecure;
     assert_eq!(insecure, &["old:5000", "new", "10.0.0.0/8"]);
-    assert_eq!((settings.warnings.len(), settings.mistakes.len()), (2, 0));
+    assert_eq!(settings.warnings.len(), 2);
 }
 
 #[test]
 fn values_that_dockerd_takes_are_valid() {
-    let valid = |flags: &[&str], entries: &str| {
-        let settings = read(flags, Some(&format!("{{{entries}}}"))).unwrap();
-        settings.refuse_mistakes().unwrap();
-        settings
-    };
+    let valid =
+        |flags: &[&str], entries: &str| read(flags, Some(&format!("{{{entries}}}"))).unwrap();
     let defaults = format!("{:?}", valid(&[], ""));
     for entry in [
         r#""data-root": "", "exec-root": "", "pidfile": "", "cgroup-parent": """#,
@@ -369,36 +366,30 @@ fn values_that_dockerd_takes_are_valid() {
     ];
     let s = valid(
         &flags,
-        r#""graph": "/old", "log-driver": "awslogs", "log-opts": {"awslogs-region": "x"},
+        r#""graph": "/old",
            "registry-mirrors": ["HTTP://mirror"], "default-ulimits": {"core": {"Hard": 9}},
            "ip-forward-no-drop": true"#,
     );
     assert_eq!(s.address_pools[0].size, 24);
     assert_eq!(s.data_root, Path::new("/old"));
-    assert_eq!(s.container_defaults.log.r#type, "json-file");
     assert_eq!(s.container_defaults.ulimits[0].soft, 0);
     assert_eq!(s.registries.mirrors, ["http://mirror/"]);
     assert!(s.firewall.forward_no_drop);
-    assert!(s.warnings[1].starts_with("log driver awslogs is not supported"));
 }
 
-/// Release a3e5faf ignored these settings, whatever their values were.
 #[test]
-fn mistakes_in_formerly_ignored_settings_fail_only_the_validation() {
-    let defaults = format!("{:?}", read(&[], None).unwrap());
+fn invalid_values_are_refused() {
     for (flag, text) in [
         ("--insecure-registry=ftp://a", "should not contain '://'"),
         ("--registry-mirror=mirror", "invalid mirror"),
         ("--log-opt=colour=red", "unknown log opt 'colour'"),
+        ("--log-driver=awslogs", "awslogs is not supported"),
         ("--default-shm-size=big", "invalid --default-shm-size"),
         ("--default-cgroupns-mode=x", "invalid default cgroup"),
         ("--max-concurrent-uploads=-1", "max concurrent uploads: -1"),
     ] {
-        let mut settings = read(&[flag], None).unwrap();
-        let error = settings.refuse_mistakes().unwrap_err().to_string();
+        let error = error(&[flag], None);
         assert!(error.contains(text), "{flag}: {error}");
-        settings.mistakes.clear();
-        assert_eq!(format!("{settings:?}"), defaults, "{flag}");
     }
 }
 

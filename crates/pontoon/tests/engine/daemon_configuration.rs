@@ -170,6 +170,8 @@ fn invalid_configuration_stops_the_daemon() {
         ("{}", "--no-such-flag", "--no-such-flag"),
         ("{}", "--log-level loud", "loud"),
         ("{}", "--label nonsense", "nonsense"),
+        ("{}", "--default-shm-size huge", "huge"),
+        (r#"{"registry-mirrors": ["ftp://a"]}"#, "", "invalid mirror"),
         (
             r#"{"debug": true}"#,
             "--debug",
