@@ -43,7 +43,11 @@ fi
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload
 	if [ "$1" != 1 ]; then
-		systemctl try-restart pontoon.service
+		if pontoon install --check; then
+			systemctl try-restart pontoon.service
+		else
+			echo "The daemon was not restarted. Correct its settings, and run: systemctl restart pontoon" >&2
+		fi
 	elif [ -e /run/docker.pid ]; then
 		echo "Docker runs, so Pontoon has not started. To see how the host would move, run: pontoon migrate"
 	else

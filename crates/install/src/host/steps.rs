@@ -214,6 +214,9 @@ pub(crate) fn check_restart() -> Result<()> {
         property(SERVICE, "KillMode") == "process",
         "a restart would end the containers: give {SERVICE} KillMode=process first"
     );
+    let check = call(OWN_PROGRAM, &["install", "--check"]).blocking_output()?;
+    let reason = String::from_utf8_lossy_owned(check.stderr);
+    ensure!(check.status.success(), "{}", reason.trim());
     Ok(())
 }
 

@@ -54,11 +54,16 @@ pub fn unit_roots() -> [PathBuf; 2] {
     })
 }
 
-/// Fails if the unit's daemon would not start again, or can be in no mesh.
-pub fn unit_mesh() -> anyhow::Result<MeshSettings> {
+/// Fails if the unit's daemon would not start again.
+pub fn unit_settings() -> anyhow::Result<Settings> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let settings = Settings::with_flags(unit::flags().iter().map(String::as_str));
-    let settings = settings.context("the daemon would not start with its present settings")?;
+    settings.context("the daemon would not start with its present settings")
+}
+
+/// Also fails if the unit's daemon can be in no mesh.
+pub fn unit_mesh() -> anyhow::Result<MeshSettings> {
+    let settings = unit_settings()?;
     let own = Given::of_unit();
     ensure!(
         ["cluster-store", "swarm-discovery"]

@@ -20,16 +20,17 @@ pub fn flags() -> Vec<String> {
             file.variables.entry(name.into()).or_insert(value.into());
         }
     }
-    let paths = split_words(&property(SERVICE, "DropInPaths"));
+    let mut paths = vec![property(SERVICE, "FragmentPath")];
+    paths.extend(split_words(&property(SERVICE, "DropInPaths")));
     let texts = paths
         .iter()
         .filter_map(|path| std::fs::read_to_string(path).ok());
     expand(&Vec::from_iter(texts).join("\n"), &file)
 }
 
-fn expand(drop_ins: &str, file: &EnvironmentFile) -> Vec<String> {
-    let drop_ins = drop_ins.replace("\\\n", " ");
-    let mut commands = drop_ins
+fn expand(unit: &str, file: &EnvironmentFile) -> Vec<String> {
+    let unit = unit.replace("\\\n", " ");
+    let mut commands = unit
         .lines()
         .filter_map(|line| line.trim().strip_prefix("ExecStart="));
     let command = commands.next_back().unwrap_or_default();

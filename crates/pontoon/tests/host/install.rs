@@ -55,6 +55,20 @@ fn the_program_installs_upgrades_and_removes_itself() {
         assert!(findings.contains(expected), "{findings}");
     }
 
+    // A working daemon is not replaced by one that would not start.
+    let daemon = machine.ok("cat /run/pontoon.pid");
+    let refused = machine.sh(
+        r#"mkdir /etc/docker && echo '{"registry-mirrors": ["a"]}' >/etc/docker/daemon.json &&
+        echo >>/pontoon && /pontoon install"#,
+    );
+    assert!(
+        refused.status == 1 && refused.stderr.contains("invalid mirror"),
+        "{refused:?}"
+    );
+    machine.ok(&format!(
+        "rm -r /etc/docker && cmp /usr/local/bin/pontoon /proc/{daemon}/exe"
+    ));
+
     machine.ok("echo '# mine' >>/etc/default/pontoon && echo >>/pontoon && /pontoon install");
     machine.ok("cmp /pontoon /proc/$(cat /run/pontoon.pid)/exe");
     // An earlier release took only the socket.

@@ -122,7 +122,15 @@ fn servers_become_a_swarm_and_are_upgraded_in_order() {
             .contains("The former program runs again")
     );
     machines[2].ok("cmp /former /proc/$(cat /run/pontoon.pid)/exe && rm /etc/systemd/system/pontoon.service.d/test.conf");
+    let working = daemons();
     machines[2].ok("echo PONTOON_OPTS=--nonsense >/etc/default/pontoon");
+    assert!(
+        admin
+            .node(&newer, &upgrade, 1)
+            .contains("would not start with its present settings")
+    );
+    assert_eq!(daemons(), working);
+    machines[2].ok("rm /etc/default/pontoon && printf '[Service]\\nExecStartPre=false' >/etc/systemd/system/pontoon.service.d/test.conf");
     assert!(
         admin
             .node(&newer, &upgrade, 1)
@@ -133,7 +141,7 @@ fn servers_become_a_swarm_and_are_upgraded_in_order() {
     machines[2]
         .ok("cd /usr/local/bin && head -c -1 pontoon >old && chmod +x old && mv old pontoon");
     machines[2]
-        .ok("rm /etc/default/pontoon &&  systemctl reset-failed && systemctl restart pontoon");
+        .ok("rm /etc/systemd/system/pontoon.service.d/test.conf && systemctl daemon-reload && systemctl reset-failed && systemctl restart pontoon");
 
     create_overlay(&h1);
     for host in [&h1, &h2] {
