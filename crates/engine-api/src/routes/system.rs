@@ -97,12 +97,7 @@ async fn info(State(api): State<Api>, Extension(version): Extension<ApiVersion>)
     info.containers_stopped = stopped;
     info.images = images;
     info.default_runtime = backend.engine.runtime_for_new_containers().await;
-    let mut plugin_warnings = add_plugins(backend, &mut info.plugins);
-    let is_listed = info.plugins.log.contains(&info.logging_driver);
-    if !is_listed && let Some((driver, warning)) = backend.engine.substitute_log_driver().await {
-        info.logging_driver = driver;
-        plugin_warnings.push(format!("WARNING: {warning}"));
-    }
+    let plugin_warnings = add_plugins(backend, &mut info.plugins);
     let devices = backend.engine.cdi_devices().await?.into_iter();
     let device = |id| DeviceInfo {
         source: "cdi".into(),

@@ -158,21 +158,17 @@ fn a_log_plugin_gets_the_lines_that_it_missed_and_blocks_nobody() {
     let [h1] = lab.hosts();
 
     // The default driver is not installed yet.
-    let early = h1.sh("docker run --name early busybox true");
-    assert!(
-        early.stderr.contains("log plugin shipper is not installed"),
-        "{}",
-        early.stderr
-    );
+    let early = h1.sh("docker run busybox true").stderr;
+    assert!(early.contains("no log driver named 'shipper'"), "{early}");
+    assert_eq!(h1.ok("docker ps -aq"), "");
+    h1.ok("docker run --name early --log-driver json-file busybox true");
     assert_eq!(
         h1.ok("docker inspect -f '{{.HostConfig.LogConfig}}' early"),
         "{json-file map[cache-max-file:3]}"
     );
-    let default = || h1.ok("docker info -f {{.LoggingDriver}}");
-    assert_eq!(default(), "json-file");
+    assert_eq!(h1.ok("docker info -f {{.LoggingDriver}}"), "shipper");
 
     let plugin = shipper.start(&h1);
-    assert_eq!(default(), "shipper");
     let pause = shipper.file("pause");
     let option = format!("--log-opt wait-for-removal={}", pause.display());
     h1.ok(&format!(

@@ -116,11 +116,9 @@ impl Engine {
         if record.host_config.runtime.is_empty() {
             record.host_config.runtime = inner.runtime_for(&record.host_config).await;
         }
-        let log_warning = self
-            .find_log_plugin(&mut record.host_config.log_config)
+        self.check_log_plugin(&record.host_config.log_config)
             .await?;
         let mut warnings = self.check(&mut record)?;
-        warnings.extend(log_warning);
         self.check_endpoints(&endpoints)?;
         self.resolve_joined(&mut record.host_config)?;
         record.networks = match managed {

@@ -7,7 +7,6 @@ use engine_types::container::LogConfig;
 use engine_types::{Error, ErrorKind, Result};
 use tokio::sync::mpsc;
 
-use crate::config::Defaults;
 use crate::engine::Engine;
 use crate::error::{Doing, lock};
 use crate::log::config::{self, is_log_plugin, limits, unknown_driver};
@@ -55,41 +54,23 @@ impl Engine {
         plugin.reads_logs().await
     }
 
-    /// If the daemon's default log plugin is not installed, returns the driver that new containers get, and a warning.
-    pub async fn substitute_log_driver(&self) -> Option<(String, String)> {
-        let mut log = LogConfig::default();
-        let warning = self.find_log_plugin(&mut log).await.ok()??;
-        Some((log.r#type, warning))
-    }
-
-    /// Checks that the log plugin of a new container is there. If the daemon's default is not installed, the container
-    /// keeps its log in files, and the result is a warning.
-    pub(crate) async fn find_log_plugin(&self, log: &mut LogConfig) -> Result<Option<String>> {
+    /// Checks that the log plugin of a new container is there, be it its own choice or the daemon's default.
+    pub(crate) async fn check_log_plugin(&self, log: &LogConfig) -> Result<()> {
         let config = self.config();
-        let is_default = log.r#type.is_empty();
-        let name = if is_default {
+        let name = if log.r#type.is_empty() {
             &config.defaults.log.r#type
         } else {
             &log.r#type
-        }
-        .clone();
-        if !is_log_plugin(&name) {
-            return Ok(None);
-        }
-        let Err(error) = self.inner.plugin_logs.driver(&name).await else {
-            return Ok(None);
         };
-        if error.kind != ErrorKind::NotFound {
-            return Err(error);
+        if !is_log_plugin(name) {
+            return Ok(());
         }
-        if !is_default {
-            return Err(Error::invalid(error.message).context(unknown_driver(&name)));
+        match self.inner.plugin_logs.driver(name).await {
+            Err(error) if error.kind == ErrorKind::NotFound => {
+                Err(Error::invalid(error.message).context(unknown_driver(name)))
+            }
+            found => found.map(drop),
         }
-        log.r#type = Defaults::default().log.r#type;
-        Ok(Some(format!(
-            "log plugin {name} is not installed: containers' logs stay on this host, with driver {}",
-            log.r#type
-        )))
     }
 
     async fn follow_log(
