@@ -183,10 +183,11 @@ impl SystemInfo {
         };
         let hub = index("docker.io".into(), mirrors, true);
         let insecure = names.into_iter().map(|name| index(name, &[], false));
-        let mut insecure_registry_cidrs = vec!["::1/128".into(), "127.0.0.0/8".into()];
-        insecure_registry_cidrs.extend(cidrs.iter().map(|cidr| Prefix::from(cidr.as_str())));
         RegistryConfig {
-            insecure_registry_cidrs,
+            insecure_registry_cidrs: cidrs
+                .iter()
+                .map(|cidr| Prefix::from(cidr.as_str()))
+                .collect(),
             index_configs: insecure
                 .chain([hub])
                 .map(|index| (index.name.clone(), index))
@@ -275,10 +276,7 @@ mod tests {
         })
         .unwrap();
         let config = system.info().registry_config;
-        assert_eq!(
-            config.insecure_registry_cidrs,
-            ["::1/128", "127.0.0.0/8", "10.0.0.0/8"]
-        );
+        assert_eq!(config.insecure_registry_cidrs, ["10.0.0.0/8"]);
         assert!(!config.index_configs["reg:5000"].secure);
         assert!(config.index_configs["docker.io"].official);
     }

@@ -23,7 +23,7 @@ pub struct Settings {
     /// URLs that are asked for Docker Hub's images first.
     pub mirrors: Vec<String>,
     /// Registries (`host:port`) and networks (`10.0.0.0/8`) whose certificates are not checked, and which may speak plain HTTP.
-    /// Loopback addresses always belong to them.
+    /// By default, these are the loopback networks.
     pub insecure: Vec<String>,
     /// Holds a folder for each `host:port` with `*.crt` (CAs), and `*.cert` with `*.key` (client certificates).
     pub certificates: PathBuf,
@@ -36,7 +36,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             mirrors: Vec::new(),
-            insecure: Vec::new(),
+            insecure: vec!["::1/128".into(), "127.0.0.0/8".into()],
             certificates: "/etc/docker/certs.d".into(),
             proxies: Proxies::default(),
             idle_timeout: Duration::from_secs(30),
@@ -139,7 +139,7 @@ impl Settings {
         let networks: Vec<IpNet> = self.insecure.iter().flat_map(|text| text.parse()).collect();
         let (insecure, others): (Vec<_>, Vec<_>) = addresses.partition(|address| {
             let ip = address.ip().to_canonical();
-            ip.is_loopback() || networks.iter().any(|network| network.contains(&ip))
+            networks.iter().any(|network| network.contains(&ip))
         });
         let mut trusts = Vec::new();
         if !insecure.is_empty() {
@@ -260,7 +260,11 @@ mod tests {
     async fn endpoints() {
         let settings = Settings {
             mirrors: vec!["https://mirror.test/".into()],
-            insecure: vec!["old.test:5000".into(), "192.0.2.0/24".into()],
+            insecure: vec![
+                "old.test:5000".into(),
+                "192.0.2.0/24".into(),
+                "::1/128".into(),
+            ],
             ..Settings::default()
         };
         let urls = async |registry: &str| {
@@ -273,8 +277,10 @@ mod tests {
             urls("docker.io").await,
             "https://mirror.test https://registry-1.docker.io"
         );
-        assert_eq!(urls("192.0.3.1:5000").await, "https://192.0.3.1:5000");
-        for insecure in ["old.test:5000", "192.0.2.9", "127.0.0.1:5000", "[::1]:5000"] {
+        for secure in ["192.0.3.1:5000", "127.0.0.1:5000"] {
+            assert_eq!(urls(secure).await, format!("https://{secure}"));
+        }
+        for insecure in ["old.test:5000", "192.0.2.9", "[::1]:5000"] {
             assert_eq!(
                 urls(insecure).await,
                 format!("https://{insecure} http://{insecure}")

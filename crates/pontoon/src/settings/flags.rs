@@ -138,7 +138,7 @@ pub static FLAGS: &[Flag] = &[
     supported("icc", Bool, "Let containers on the default bridge reach each other [default: true]"),
     supported("init", Bool, "Run an init process in each container, which forwards signals and reaps zombies"),
     supported("init-path", Value, "Path of the init program [default: docker-init, tini or catatonit from PATH]"),
-    supported("insecure-registry", List, "Registry (host:port) or network (CIDR) whose certificate is not checked, and that may use plain HTTP").key("insecure-registries"),
+    supported("insecure-registry", List, "Registry (host:port) or network (CIDR) whose certificate is not checked, and that may use plain HTTP [default: 127.0.0.0/8, ::1/128]").key("insecure-registries"),
     supported("ip", Value, "Default host address for published ports [default: 0.0.0.0]"),
     supported("ip-forward", Bool, "Enable IP forwarding on the host when a network needs it [default: true]"),
     supported("ip-forward-no-drop", Bool, "Forward all packets, not only containers', also if the daemon has enabled IP forwarding"),

@@ -16,6 +16,10 @@ pub fn registries(options: &Options, warnings: &mut Vec<String>) -> Result<regis
     for url in options.list("registry-mirrors") {
         settings.mirrors.push(mirror(&url)?);
     }
+    // As in dockerd, even an empty list replaces the default.
+    if options.is_set("insecure-registries") {
+        settings.insecure.clear();
+    }
     for entry in options.list("insecure-registries") {
         settings.insecure.push(insecure_registry(&entry, warnings)?);
     }

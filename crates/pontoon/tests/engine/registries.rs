@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use crate::common::background::Background;
 use crate::common::registry::{Options, Registry};
 use crate::common::{
-    Shell as _, TestLab, eventually_eq, is_docker, skip_part_on_docker, start_daemon,
+    Shell as _, TestLab, eventually_eq, is_docker, skip_on_docker, skip_part_on_docker,
+    start_daemon, wait_for_listener,
 };
 use lab::Host;
 
@@ -256,6 +257,29 @@ fn mirrors_and_search() {
     });
     assert_eq!(search(""), "app 7 [OK]\nme/app 1");
     assert_eq!(search("--filter stars=3"), "app 7 [OK]");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_list_of_insecure_registries_replaces_loopback() {
+    if skip_on_docker("before 29.10, loopback is always insecure") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let server = Background::start(&h1, "busybox httpd -f -vv -p 127.0.0.1:5000 -h /usr");
+    wait_for_listener(&h1, 5000);
+    let requests = |flags| {
+        let before = server.output().matches("url:/v2/").count();
+        start_daemon(&h1, flags);
+        h1.sh("docker pull 127.0.0.1:5000/app");
+        h1.stop_daemon().unwrap();
+        server.output().matches("url:/v2/").count() - before
+    };
+    assert_eq!(requests(INSECURE), 0);
+    assert_ne!(requests(&[]), 0);
+    assert_ne!(requests(&["--insecure-registry=127.0.0.0/8"]), 0);
+    start_daemon(&h1, &[]);
     lab.assert_clean();
 }
 
