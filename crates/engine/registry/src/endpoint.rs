@@ -3,11 +3,12 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
 use reqwest::{Client, Url};
-use trust::Servers;
+use trust::{Identities, Servers};
 
 use crate::{Error, Proxies, Result};
 
@@ -170,10 +171,10 @@ impl Settings {
         } else {
             Servers::Any
         };
-        let identity = files.identity.as_ref();
-        let identity = identity.map(|(certificate, key)| (certificate.as_path(), key.as_path()));
-        let tls = trust::client(&servers, identity);
-        let tls = tls.map_err(|error| Error::Fatal(format!("cannot use {error}")))?;
+        let unusable = |error| Error::Fatal(format!("cannot use {error}"));
+        let mut tls = trust::client(&servers, None).map_err(unusable)?;
+        tls.client_auth_cert_resolver =
+            Arc::new(Identities::read(&files.identities).map_err(unusable)?);
         let mut builder = Client::builder();
         let mut proxies = self.proxies.clone();
         if let Trust::Addresses {
@@ -202,8 +203,8 @@ impl Settings {
 #[derive(Default)]
 struct Certificates {
     authorities: Vec<PathBuf>,
-    /// A client certificate and its key.
-    identity: Option<(PathBuf, PathBuf)>,
+    /// Client certificates and their keys.
+    identities: Vec<(PathBuf, PathBuf)>,
 }
 
 impl Certificates {
@@ -218,7 +219,7 @@ impl Certificates {
                 // Docker takes a file without certificates for no file.
                 Some("crt") if has_no_certificate(&path) => {}
                 Some("crt") => found.authorities.push(path),
-                Some("cert") if key.exists() => found.identity = Some((path, key)),
+                Some("cert") if key.exists() => found.identities.push((path, key)),
                 Some("cert") => {
                     return Err(Error::Fatal(format!(
                         "missing key {} for client certificate {}. CA certificates must use the extension .crt",

@@ -298,6 +298,14 @@ impl Certificates {
         ] {
             fs::copy(host.dir().join(from), dir.join(to)).unwrap();
         }
+        // The registry knows no authority of these two.
+        for name in ["another", "stranger"] {
+            host.ok(&format!(
+                "cd {} && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
+                 -keyout {name}.key -out {name}.cert 2>&1",
+                dir.display()
+            ));
+        }
         Self(dir)
     }
 }

@@ -15,6 +15,7 @@
 mod chain;
 mod clients;
 mod files;
+mod identities;
 mod name_constraints;
 mod refusal;
 mod servers;
@@ -25,12 +26,13 @@ use std::sync::Arc;
 
 use rustls::ClientConfig;
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 pub use crate::clients::Clients;
-use crate::files::{certificates, in_file};
+use crate::files::in_file;
+pub use crate::identities::Identities;
+use crate::identities::read_identity;
 pub use crate::refusal::why_refused;
 pub use crate::servers::Servers;
 use crate::servers::Verifier;
@@ -48,10 +50,7 @@ pub fn client(servers: &Servers, own: Option<(&Path, &Path)>) -> Result<ClientCo
     let Some((certificate, key)) = own else {
         return Ok(builder.with_no_client_auth());
     };
-    let chain = certificates(certificate)?;
-    let private = PrivateKeyDer::from_pem_file(key).map_err(in_file(key))?;
-    let identity = identity(chain, certificate, private).map_err(in_file(key))?;
-    Ok(builder.with_client_cert_resolver(identity))
+    Ok(builder.with_client_cert_resolver(read_identity(certificate, key)?))
 }
 
 /// Pairs a key with a certificate of any version, and checks that they belong together. Errors name

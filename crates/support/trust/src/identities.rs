@@ -1,0 +1,62 @@
+//! Chooses among a client's certificates.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::SignatureScheme;
+use rustls::client::ResolvesClientCert;
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+
+use crate::files::{certificates, in_file};
+
+/// Shows the first certificate from an authority that the server names, as Go does, or else the first of all.
+#[derive(Debug)]
+pub struct Identities(Vec<Arc<SingleCertAndKey>>);
+
+impl Identities {
+    /// Reads the PEM files of certificates and their keys.
+    pub fn read(files: &[(PathBuf, PathBuf)]) -> Result<Self, String> {
+        let all = files
+            .iter()
+            .map(|(certificate, key)| read_identity(certificate, key));
+        all.collect::<Result<_, _>>().map(Self)
+    }
+}
+
+pub(crate) fn read_identity(
+    certificate: &Path,
+    key: &Path,
+) -> Result<Arc<SingleCertAndKey>, String> {
+    let chain = certificates(certificate)?;
+    let private = PrivateKeyDer::from_pem_file(key).map_err(in_file(key))?;
+    crate::identity(chain, certificate, private).map_err(in_file(key))
+}
+
+impl ResolvesClientCert for Identities {
+    fn resolve(
+        &self,
+        authorities: &[&[u8]],
+        schemes: &[SignatureScheme],
+    ) -> Option<Arc<CertifiedKey>> {
+        let all = self
+            .0
+            .iter()
+            .filter_map(|own| own.resolve(authorities, schemes));
+        let usable = all.filter(|own| own.key.choose_scheme(schemes).is_some());
+        usable.min_by_key(|own| !is_issued_by(own, authorities))
+    }
+
+    fn has_certs(&self) -> bool {
+        !self.0.is_empty()
+    }
+}
+
+fn is_issued_by(own: &CertifiedKey, authorities: &[&[u8]]) -> bool {
+    let mut chain = own
+        .cert
+        .iter()
+        .flat_map(|der| x509_parser::parse_x509_certificate(der));
+    chain.any(|(_, certificate)| authorities.contains(&certificate.issuer().as_raw()))
+}
