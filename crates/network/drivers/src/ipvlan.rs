@@ -33,6 +33,11 @@ impl Driver for Ipvlan {
         }
     }
 
+    /// IPv6 routers advertise themselves.
+    fn needs_gateway_address(&self, _network: &Network, v6: bool) -> bool {
+        !v6
+    }
+
     fn parent(&self, network: &Network) -> Option<Parent> {
         Some(ParentLink::of(network).requirement("ipvlan"))
     }

@@ -32,6 +32,11 @@ impl Driver for Macvlan {
         }
     }
 
+    /// IPv6 routers advertise themselves.
+    fn needs_gateway_address(&self, _network: &Network, v6: bool) -> bool {
+        !v6
+    }
+
     fn parent(&self, network: &Network) -> Option<Parent> {
         Some(ParentLink::of(network).requirement("macvlan"))
     }

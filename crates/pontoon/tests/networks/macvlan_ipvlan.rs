@@ -2,8 +2,8 @@
 //!
 //! On a kernel without ipvlan or 802.1Q the tests check the error message; `make vm` runs them on one that has both.
 
-use crate::common::background::PingMonitor;
-use crate::common::container::{address, can_ping, inspect, pid, resolve, run};
+use crate::common::background::{Background, PingMonitor};
+use crate::common::container::{address, address_v6, can_ping, inspect, pid, resolve, run};
 use crate::common::error_table::{assert_errors, row};
 use crate::common::{
     Shell as _, TestLab, footprint, skip_on_docker, skip_part_on_docker, wait_until,
@@ -80,6 +80,42 @@ fn macvlan_containers_reach_the_segment_and_other_hosts() {
     );
     h1.ok("docker rm -f c1 c2 && docker network rm lan");
     assert_eq!(footprint(&h1), before);
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn containers_follow_the_lans_ipv6_router() {
+    if skip_on_docker("before 29, Docker takes the first address for the router") {
+        return;
+    }
+    const BEYOND: &str = "fd00:99::1";
+    let lab = TestLab::new(&[2]);
+    let [h1, router] = lab.hosts();
+    router.ok(&format!(
+        "sysctl -w net.ipv6.conf.all.forwarding=1 && ip addr add {BEYOND} dev lo"
+    ));
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/networks/ipv6_router.py");
+    let advertiser = Background::start(&router, &format!("python3 {script}"));
+    wait_until(20, "the router listens", || advertiser.lines() == 1);
+    let drivers = ["macvlan", "ipvlan"].into_iter();
+    for driver in drivers.filter(|driver| kernel_has(&h1, driver)) {
+        for own in ["fd00:18::fe/64", "fd00:18::1/64"] {
+            router.ok(&format!("ip addr add {own} dev eth0 nodad"));
+            h1.ok(&format!(
+                "docker network create -d {driver} -o parent=eth0 --ipv4=false --ipv6 --subnet fd00:18::/64 lan"
+            ));
+            run(&h1, "c1", "--network lan");
+            assert_eq!(address_v6(&h1, "c1", "lan"), "fd00:18::2");
+            wait_until(20, "the container gets past the router", || {
+                can_ping(&h1, "c1", BEYOND)
+            });
+            let routes = h1.ok("docker exec c1 ip -6 route | grep default");
+            let is_advertised = |route: &str| route.starts_with("default via fe80:");
+            assert!(routes.lines().all(is_advertised), "{routes}");
+            h1.ok("docker rm -f c1 && docker network rm lan");
+            router.ok(&format!("ip addr del {own} dev eth0"));
+        }
+    }
     lab.assert_clean();
 }
 

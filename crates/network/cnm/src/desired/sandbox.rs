@@ -7,7 +7,7 @@ use super::ingress::ingress_task_rows;
 use super::interface::interface_rows;
 use super::resolver::resolver_rows;
 use super::rows::default_route;
-use crate::driver::Driver;
+use crate::driver::{Driver, Gateway};
 use crate::model::{Endpoint, Network, Sandbox};
 use crate::resolv_conf::RESOLVER;
 use crate::state::State;
@@ -184,11 +184,14 @@ fn gateway_rows(
     let hops = driver.next_hops(network, endpoint);
     let mut rows = Vec::new();
     let mut attached = sandbox.spec.interfaces.iter();
-    if !endpoint.is_down && !attached.any(|interface| interface.is_gateway(v6)) {
+    let via = hops.iter().find(|hop| hop.is_ipv6() == v6).copied();
+    // Otherwise the kernel learns the route from the LAN's router.
+    let is_known = via.is_some() || driver.gateway(network) == Gateway::Interface;
+    if is_known && !endpoint.is_down && !attached.any(|interface| interface.is_gateway(v6)) {
         rows.push(Row::Route(Route {
             ns: ns.clone(),
             dst: default_route(v6),
-            via: hops.iter().find(|hop| hop.is_ipv6() == v6).copied(),
+            via,
             link: endpoint.ifname.clone(),
             table: None,
             onlink: false,

@@ -35,10 +35,26 @@ pub(crate) fn allocate_subnets(
         let skip = (skip(skip_gateway.0, false), skip(skip_gateway.1, true));
         choose_gateways(network, skip)?;
     }
+    if driver.gateway(network) == Gateway::Router && state.has_parent_link(network) {
+        reserve_first_addresses(network);
+    }
     check_reserved(state, network)?;
     network.announcements()?;
     state.check_policy(network, false)?;
     validate(state, network)
+}
+
+/// Keeps containers off the first address of a LAN whose gateway is unknown, because many routers have that address.
+fn reserve_first_addresses(network: &mut Network) {
+    for pool in network
+        .pools
+        .iter_mut()
+        .filter(|pool| pool.gateway.is_none())
+    {
+        if let Some(first) = pool.subnet.hosts().nth(1) {
+            pool.aux.entry("router".into()).or_insert(first);
+        }
+    }
 }
 
 /// Fails if a container on another network with the same subnet has the address of a gateway, or an auxiliary one.

@@ -35,13 +35,13 @@ impl State {
     }
 
     fn offers_default_route(&self, network: &Network, endpoint: &Endpoint, v6: bool) -> bool {
-        let has_route = match self.gateway(network) {
-            Gateway::Interface => endpoint.address(v6).is_some(),
-            _ => self.driver(network).is_ok_and(|driver| {
-                let hops = driver.next_hops(network, endpoint);
-                hops.iter().any(|hop| hop.is_ipv6() == v6)
-            }),
-        };
+        let has_next_hop = self.driver(network).is_ok_and(|driver| {
+            let hops = driver.next_hops(network, endpoint);
+            hops.iter().any(|hop| hop.is_ipv6() == v6)
+        });
+        // On a parent link, the route may lead to the interface, or come from a router's advertisement.
+        let has_route =
+            has_next_hop || (endpoint.address(v6).is_some() && self.has_parent_link(network));
         has_route && self.routes_outside(network, endpoint)
     }
 
