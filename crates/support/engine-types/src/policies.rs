@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub struct Policies {
     /// Sorted by name. A name is there once for each of its networks.
     pub policies: Vec<EffectivePolicy>,
-    /// Nodes that gave no answer: they are down, or run Docker or an older release.
+    /// Nodes that gave no answer: they are down, or run Docker.
     pub silent: Vec<String>,
     /// A swarm's worker knows only its own containers.
     pub is_from_worker: bool,

@@ -9,7 +9,7 @@ pub struct Traffic {
     pub endpoints: Vec<Endpoint>,
     /// The oldest first.
     pub flows: Vec<Flow>,
-    /// Nodes that gave no answer: they are down, or run Docker or an older release.
+    /// Nodes that gave no answer: they are down, or run Docker.
     pub silent: Vec<String>,
     /// The report comes from a swarm's worker, which cannot ask the other nodes.
     pub is_from_worker: bool,
