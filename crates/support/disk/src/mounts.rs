@@ -1,22 +1,72 @@
-//! Tells which file system a path leads to.
+//! Reads the kernel's mount tables, and tells which file system a path leads to.
 
+use std::ffi::OsString;
 use std::io;
+use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
 /// The kernel's limit.
 const MAX_LINKS: usize = 40;
 
-pub fn mount_points() -> io::Result<Vec<PathBuf>> {
-    let table = std::fs::read("/proc/self/mountinfo")?;
-    let unescape = |path: &str| {
-        path.replace("\\040", " ")
-            .replace("\\011", "\t")
-            .replace("\\012", "\n")
-            .replace("\\134", "\\")
+/// A line of a `mountinfo` file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mount {
+    /// The mounted part of the file system. For a namespace: `net:[4026532177]`.
+    pub root: PathBuf,
+    pub point: PathBuf,
+    /// The type, such as `ext4` or `fuse.sshfs`.
+    pub file_system: String,
+}
+
+impl Mount {
+    /// Parses `42 27 0:4 ROOT POINT rw [shared:1 …] - TYPE source rw`.
+    fn parse(line: &[u8]) -> Option<Self> {
+        let mut fields = line.split(|byte| *byte == b' ').skip(3);
+        let root = unescape(fields.next()?)?;
+        let point = unescape(fields.next()?)?;
+        fields.find(|field| *field == b"-")?;
+        let file_system = unescape(fields.next()?)?;
+        Some(Self {
+            root: root.into(),
+            point: point.into(),
+            file_system: file_system.to_string_lossy().into_owned(),
+        })
+    }
+}
+
+/// Decodes a field. The kernel writes a backslash and three octal digits for white space and for a backslash.
+fn unescape(field: &[u8]) -> Option<OsString> {
+    let mut parts = field.split(|byte| *byte == b'\\');
+    let mut bytes = parts.next()?.to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(3)?;
+        bytes.push(u8::from_str_radix(str::from_utf8(digits).ok()?, 8).ok()?);
+        bytes.extend(rest);
+    }
+    Some(OsString::from_vec(bytes))
+}
+
+/// Reads the mounts of the process whose directory is `process`, such as `/proc/self`. They are in the kernel's order.
+pub fn mounts(process: impl AsRef<Path>) -> io::Result<Vec<Mount>> {
+    let path = process.as_ref().join("mountinfo");
+    let table = std::fs::read(&path)?;
+    let lines = table.split(|byte| *byte == b'\n');
+    let parse = |line: &[u8]| {
+        Mount::parse(line).ok_or_else(|| {
+            let (path, line) = (path.display(), line.escape_ascii());
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("invalid line in {path}: {line}"),
+            )
+        })
     };
-    let table = String::from_utf8_lossy(&table);
-    let paths = table.lines().filter_map(|line| line.split(' ').nth(4));
-    Ok(paths.map(|path| unescape(path).into()).collect())
+    lines.filter(|line| !line.is_empty()).map(parse).collect()
+}
+
+/// Lists the mount points of this process.
+pub fn mount_points() -> io::Result<Vec<PathBuf>> {
+    let mounts = mounts("/proc/self")?.into_iter();
+    Ok(mounts.map(|mount| mount.point).collect())
 }
 
 /// Follows the links in an absolute path, also those that lead to something missing.
