@@ -293,3 +293,54 @@ fn a_bad_subpath_fails_the_start_and_other_volumes_are_filled() {
     h1.ok("docker volume rm data");
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn binds_propagate_or_are_refused() {
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    let top = h1.dir().display().to_string();
+    h1.ok(&format!(
+        "cd {top} && mkdir shared slave private && mount -t tmpfs --make-shared disk shared && mkdir shared/in && \
+         mount --bind shared slave && mount --make-slave slave && \
+         mount --bind shared private && mount --make-private private"
+    ));
+    for (options, kind) in [
+        (format!("-v {top}/private/in:/m:rshared"), "shared"),
+        (format!("-v {top}/slave/in:/m:shared"), "shared"),
+        (
+            format!("-v {top}/private/in:/m:ro,rslave"),
+            "shared or slave",
+        ),
+        (
+            format!("--mount type=bind,src={top}/private,dst=/m,bind-propagation=slave"),
+            "shared or slave",
+        ),
+    ] {
+        let refusal = h1
+            .sh(&format!("docker run --rm {options} busybox true"))
+            .stderr;
+        assert!(
+            refusal.contains(&format!("it is not a {kind} mount")),
+            "{options}: {refusal}"
+        );
+    }
+    // The data root is below this source, so the default is rslave.
+    h1.ok("docker run --rm -v /:/host:ro busybox true");
+
+    run(
+        &h1,
+        "c1",
+        &format!("-v {top}/shared:/a:rshared -v {top}/slave:/b:rslave"),
+    );
+    h1.ok(&format!(
+        "cd {top} && mount -t tmpfs late shared/in && echo new >shared/in/file"
+    ));
+    assert_eq!(
+        h1.ok("docker exec c1 cat /a/in/file /b/in/file"),
+        "new\nnew"
+    );
+    h1.ok(&format!(
+        "docker rm -f c1 && cd {top} && umount shared/in private slave shared"
+    ));
+    lab.assert_clean();
+}

@@ -14,6 +14,10 @@ pub struct Mount {
     /// The mounted part of the file system. For a namespace: `net:[4026532177]`.
     pub root: PathBuf,
     pub point: PathBuf,
+    /// Mounts below it reach its peers, and theirs reach it.
+    pub is_shared: bool,
+    /// It gets the mounts of its master.
+    pub is_slave: bool,
     /// The type, such as `ext4` or `fuse.sshfs`.
     pub file_system: String,
 }
@@ -24,11 +28,13 @@ impl Mount {
         let mut fields = line.split(|byte| *byte == b' ').skip(3);
         let root = unescape(fields.next()?)?;
         let point = unescape(fields.next()?)?;
-        fields.find(|field| *field == b"-")?;
+        let tags = Vec::from_iter(fields.by_ref().take_while(|field| *field != b"-"));
         let file_system = unescape(fields.next()?)?;
         Some(Self {
             root: root.into(),
             point: point.into(),
+            is_shared: tags.iter().any(|tag| tag.starts_with(b"shared:")),
+            is_slave: tags.iter().any(|tag| tag.starts_with(b"master:")),
             file_system: file_system.to_string_lossy().into_owned(),
         })
     }

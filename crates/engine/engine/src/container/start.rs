@@ -31,6 +31,7 @@ use crate::spec::mounts::keep_source_flags;
 use crate::spec::{cdi, devices};
 use crate::state::container::{Container, Process};
 use crate::volume::mount_points::create_bind_sources;
+use crate::volume::propagation::check_propagation;
 
 impl Engine {
     pub async fn start_container(&self, id: &str) -> Result<()> {
@@ -111,6 +112,7 @@ impl Engine {
             let (inner, container, record) = (inner.clone(), container.clone(), record.clone());
             let prepare = move || {
                 create_bind_sources(&mut mounts, &record.host_config)?;
+                check_propagation(&mounts, &record.host_config)?;
                 let user = inner.prepare_filesystem(&container.id, &record)?;
                 let apparmor =
                     apparmor::prepare(&record.host_config, &inner.config.defaults.seccomp)?;

@@ -10,6 +10,7 @@ pub(crate) mod mount_request;
 mod mounting;
 mod path_locks;
 mod plugins;
+pub(crate) mod propagation;
 pub(crate) mod secrets;
 pub(crate) mod sources;
 pub(crate) mod store;
