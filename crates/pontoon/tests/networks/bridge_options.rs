@@ -91,6 +91,16 @@ fn gateway_modes_decide_what_is_reachable_and_translated() {
         ["routed", "open", "trusting"].map(between),
         [true, false, false]
     );
+    // A routed network opens only the ports of containers whose gateway it is.
+    let reaches = |priority: i8| {
+        h1.ok(&format!(
+            "docker network connect --gw-priority={priority} routed c-trusting"
+        ));
+        let is_open = answers(&h2, &format!("{} 80", address(&h1, "c-trusting", "routed")));
+        h1.ok("docker network disconnect routed c-trusting");
+        is_open
+    };
+    assert_eq!([-1, 1].map(reaches), [false, true]);
     // Source addresses of outgoing connections.
     eventually_eq(10, h1.addr.to_string(), || seen_as(&h1, "c-nat", &h2));
     assert_eq!(seen_as(&h1, "c-open", &h2), h1.addr.to_string());
