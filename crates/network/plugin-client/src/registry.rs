@@ -365,10 +365,6 @@ impl cnm::plugin::Plugins for Plugins {
         Arc::new(drivers::Remote::new(name, scope))
     }
 
-    fn is_managed(&self, name: &str) -> bool {
-        self.managed(name).is_some()
-    }
-
     async fn network(&self, name: &str) -> Result<Arc<dyn NetworkPlugin>> {
         match self.get(name, Kind::Network).await?.network {
             Some(driver) => Ok(driver),

@@ -261,10 +261,17 @@ fn global_network_and_ipam_plugin_outlasts_leaders_and_daemons() {
     let start = |host: &Host| Plugin::start_global(host, &plugin_dir(host), "fabric", &hosts);
     let (first, second) = (start(h1), start(h2));
     let name = first.name.clone();
-    h1.ok(&format!("docker network create -d {name} -o vni=5 own && docker run --rm --network own busybox true && docker network rm own"));
+    h1.ok(&format!(
+        "docker network create -d {name} --scope global -o vni=5 own"
+    ));
+    assert_eq!(
+        h1.ok("docker network inspect -f '{{.Scope}}' own"),
+        "global"
+    );
+    h1.ok("docker run --rm --network own busybox true && docker network rm own");
     first.calls();
     let id = h2.ok(&format!(
-        "docker network create -d {name} --scope swarm -o colour=red --ipam-driver {name} --ipam-opt floor=7 --attachable net"
+        "docker network create -d {name} -o colour=red --ipam-driver {name} --ipam-opt floor=7 --attachable net"
     ));
     let allocated = first.wait_for("NetworkDriver.AllocateNetwork", |_| true);
     assert_eq!(allocated["NetworkID"], id);
@@ -415,6 +422,13 @@ fn failing_plugins_cost_only_their_own_networks() {
         &format!("{create} -d overlay --ipam-driver nix net"),
         "plugin \"nix\" not found",
     );
+    let on_worker = Plugin::start_global(h2, &plugin_dir(h2), "worker", &hosts);
+    assert_refused(
+        h2,
+        &format!("{create} -d {} net", on_worker.name),
+        "Cannot create a multi-host network from a worker node",
+    );
+    drop(on_worker);
     let refusal = || FakeAnswer::Json(json!({"Err": "no VLAN is free"}));
     bad.fake("NetworkDriver.AllocateNetwork", refusal());
     let with_both = format!("{create} -d {name} --scope swarm --ipam-driver {name} net");

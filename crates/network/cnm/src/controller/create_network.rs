@@ -40,17 +40,11 @@ impl Owner {
             .capability()
             .scope;
         let mut scope = requested_scope(options, driver_scope, has_global_plane)?;
-        let swarm = context.control_plane(Scope::Swarm);
-        let plugins = context.state().drivers.plugins.clone();
-        // Scripts for earlier releases expect a network of this host from a plugin that runs on the host.
-        if (scope, driver_scope) == (Scope::Global, Scope::Global)
-            && options.scope.is_empty()
-            && plugins.is_some_and(|plugins| plugins.is_managed(&options.driver))
-            && swarm.is_some_and(|swarm| swarm.is_manager())
-        {
+        let is_shared_by_plugin = (scope, driver_scope) == (Scope::Global, Scope::Global);
+        let is_in_swarm = context.control_plane(Scope::Swarm).is_some();
+        if is_shared_by_plugin && is_in_swarm && options.scope.is_empty() {
             scope = Scope::Swarm;
-        }
-        if scope == Scope::Local || (scope, driver_scope) == (Scope::Global, Scope::Global) {
+        } else if is_shared_by_plugin || scope == Scope::Local {
             return Ok(Self::Host(scope));
         }
         match context.control_plane(scope) {

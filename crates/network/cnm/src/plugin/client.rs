@@ -22,8 +22,6 @@ use crate::model::{Endpoint, Joined, Mapping, Network, SandboxSpec, Scope};
 pub trait Plugins: Send + Sync + 'static {
     /// The driver that derives rows from the plugin's answers. The plugin need not run.
     fn driver(&self, name: &str, scope: Scope) -> Arc<dyn Driver>;
-    /// Whether `docker plugin` has installed it.
-    fn is_managed(&self, name: &str) -> bool;
     /// An activated network plugin whose capabilities are known.
     async fn network(&self, name: &str) -> Result<Arc<dyn NetworkPlugin>>;
     async fn ipam(&self, name: &str) -> Result<Arc<dyn IpamPlugin>>;
