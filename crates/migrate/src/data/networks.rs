@@ -87,7 +87,6 @@ fn convert(docker: &docker::Network) -> Result<Network> {
                 .filter_map(|(name, ip)| Some((name.clone(), address(ip)?)))
                 .collect(),
             vni: None,
-            chosen: requested.is_some(),
             id: is_plugins.then(|| found.id.clone()),
         })
     };

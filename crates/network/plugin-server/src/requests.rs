@@ -90,7 +90,6 @@ fn pool(data: &IpamData) -> Result<Option<Pool>> {
             .map(|(name, text)| Ok((name.clone(), address(text)?)))
             .collect::<Result<_>>()?,
         vni: None,
-        chosen: true,
         id: None,
     }))
 }

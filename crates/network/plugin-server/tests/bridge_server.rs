@@ -73,7 +73,6 @@ fn network(id: char) -> Network {
             gateway: Some([10, 44, 0, 1].into()),
             aux: Default::default(),
             vni: None,
-            chosen: true,
             id: None,
         }],
         ..Network::default()

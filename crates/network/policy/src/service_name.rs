@@ -39,7 +39,7 @@ impl ServiceName {
     pub fn hint(&self) -> String {
         let Self { written, full, .. } = self;
         format!(
-            "\"service {written}\" means {full}, which was not found: write \"service /{written}\" for the service of no stack, once all nodes are upgraded"
+            "\"service {written}\" means {full}, which was not found: write \"service /{written}\" for the service of no stack"
         )
     }
 

@@ -151,11 +151,7 @@ impl Connection<'_> {
         if protection == Protection::Audit {
             return Decision::Passes(format!("{text}; in audit mode it passes all the same"));
         }
-        let mut advice = format!("{hint}add \"{who} on {port}\" to the label {label} of {name}");
-        let is_domain = resolved.is_some_and(|resolved| resolved.names.contains(&who));
-        if owner.is_task && (is_domain || who.starts_with("service /")) {
-            advice += ", once all nodes are upgraded";
-        }
+        let advice = format!("{hint}add \"{who} on {port}\" to the label {label} of {name}");
         Decision::Dropped { text, advice }
     }
 }

@@ -103,9 +103,6 @@ pub struct Pool {
     /// VXLAN network identifier.
     #[serde(default)]
     pub vni: Option<u32>,
-    /// The user chose the subnet. Releases up to 0.4.0 allow static addresses only then.
-    #[serde(default)]
-    pub chosen: bool,
     /// The pool's id at the IPAM plugin.
     #[serde(default)]
     pub id: Option<String>,

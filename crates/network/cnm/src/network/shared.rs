@@ -108,7 +108,6 @@ pub(crate) fn managed_network(shared: SharedNetwork, scope: Scope, tunnel_v6: bo
         gateway: subnet.gateway,
         aux: BTreeMap::new(),
         vni: Some(subnet.vni).filter(|vni| *vni > 0),
-        chosen: true,
         id: None,
     });
     let pools: Vec<Pool> = pools.collect();

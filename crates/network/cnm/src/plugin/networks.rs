@@ -92,7 +92,6 @@ async fn request_pool(
         gateway: None,
         aux: Default::default(),
         vni: None,
-        chosen: !config.subnet.is_empty(),
         id: Some(given.id.clone()),
     });
     let driver = network.ipam.driver.clone();

@@ -60,7 +60,6 @@ impl State {
                     gateway: None,
                     aux: BTreeMap::new(),
                     vni: None,
-                    chosen: false,
                     id: None,
                 });
             }
@@ -146,7 +145,6 @@ fn chosen_pool(config: &IPAMConfig, subnet: IpNet) -> Pool {
             .filter_map(|(name, ip)| Some((name.clone(), ip.get()?)))
             .collect(),
         vni: None,
-        chosen: true,
         id: None,
     }
 }

@@ -54,6 +54,8 @@ fn with_present_names(value: Value) -> Value {
             Value::Object(peer)
         }
         Value::Object(mut fields) => {
+            // Nothing depends on whether the user chose a subnet.
+            fields.remove("chosen");
             // The VNIs of an overlay network are stored once, with its pools.
             if let (true, Some(Value::Object(options))) =
                 (fields.contains_key("pools"), fields.get_mut("options"))

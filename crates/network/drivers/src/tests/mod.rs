@@ -40,7 +40,6 @@ fn pool(subnet: &str, gateway: &str, vni: Option<u32>) -> Pool {
         gateway: Some(ip(gateway)),
         aux: BTreeMap::new(),
         vni,
-        chosen: true,
         id: None,
     }
 }
