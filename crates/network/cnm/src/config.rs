@@ -50,6 +50,10 @@ pub struct Config {
     pub resolvers: Option<Arc<dyn Resolvers>>,
     /// The controller only follows other hosts while the daemon is away. It creates no network, and leaves the flows to the daemon.
     pub is_follower: bool,
+    /// The controller is another engine's plugin, and has only [host sides](crate::model::Role::HostSide). Its nftables tables
+    /// get this name, because a daemon may run on the same host.
+    #[serde(skip)]
+    pub plugin_table: Option<&'static str>,
     /// The news of other hosts since the state was stored. A follower may have applied them already.
     #[serde(skip)]
     pub missed_news: Vec<News>,
@@ -78,6 +82,7 @@ impl Default for Config {
             port_relay: None,
             resolvers: None,
             is_follower: false,
+            plugin_table: None,
             missed_news: Vec::new(),
         }
     }

@@ -15,6 +15,7 @@ use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use crate::backlog::Backlog;
 use crate::config::Config;
 use crate::control_plane::ControlPlane;
+use crate::desired::move_to_table;
 use crate::encrypted_tunnel::EncryptedTunnel;
 use crate::events::Events;
 use crate::ingress::Ingress;
@@ -183,9 +184,12 @@ impl Context {
     }
 
     /// Replaces the rows of these owners in the kernel, all or none.
-    pub async fn set_rows(&self, rows: Vec<OwnerRows>) -> Result<()> {
+    pub async fn set_rows(&self, mut rows: Vec<OwnerRows>) -> Result<()> {
         if rows.is_empty() {
             return Ok(());
+        }
+        if let Some(table) = self.config.plugin_table {
+            move_to_table(rows.iter_mut().flat_map(|(_, rows)| rows), table);
         }
         self.kernel.set_many(rows).await.map_err(Error::system)
     }

@@ -85,7 +85,7 @@ pub use controller::{
     AttachRequest, ConnectRequest, Controller, Description, Exposed, Exposure, Handover, Interface,
     Metrics, SandboxInfo, Traffic, drift, hold_healing, overlap_warning,
 };
-pub use desired::redirect_rows;
+pub use desired::{move_to_table, redirect_rows};
 pub use encrypted_tunnel::{EncryptedTunnel, TunnelDevice};
 pub use events::NetworkEvent;
 pub use host_name::host_name;

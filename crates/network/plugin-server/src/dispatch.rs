@@ -6,7 +6,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::leases::Leases;
-use super::state::Server;
+use super::network_driver::check_gateway;
+use super::server::Server;
 use plugin_client::wire;
 use plugin_client::wire::ipam::{AddressRequest, ReleasePool, RequestPool};
 use plugin_client::wire::network::{
@@ -24,11 +25,16 @@ pub trait Plugin: Send + Sync + 'static {
 
 impl Plugin for Server {
     async fn call(&self, method: &str, body: &[u8]) -> Answer {
+        let is_stopping = self.is_stopping.read().await;
+        if *is_stopping {
+            return Answer::Refused(Error::system("the plugin is stopping"));
+        }
         call(self, method, body).await
     }
 
     async fn finish(&self) {
-        self.close().await;
+        *self.is_stopping.write().await = true;
+        self.leases.close().await;
     }
 }
 
@@ -86,8 +92,7 @@ pub(super) async fn call(server: &Server, method: &str, body: &[u8]) -> Answer {
             gw_alloc_checker: true,
         })),
         "NetworkDriver.GwAllocCheck" => {
-            with!(body, async |request: GwAllocCheck| server
-                .check_gateway(&request))
+            with!(body, async |request: GwAllocCheck| check_gateway(&request))
         }
         "NetworkDriver.CreateNetwork" => {
             with!(body, async |request: CreateNetwork| server
@@ -96,7 +101,8 @@ pub(super) async fn call(server: &Server, method: &str, body: &[u8]) -> Answer {
         }
         "NetworkDriver.DeleteNetwork" => {
             with!(body, async |request: NetworkRequest| server
-                .delete_network(&request.network)
+                .networks
+                .remove_host_side_network(&request.network)
                 .await)
         }
         "NetworkDriver.CreateEndpoint" => {
@@ -106,26 +112,21 @@ pub(super) async fn call(server: &Server, method: &str, body: &[u8]) -> Answer {
         }
         "NetworkDriver.DeleteEndpoint" => {
             with!(body, async |request: EndpointRequest| server
-                .delete_endpoint(&request.endpoint)
+                .networks
+                .remove_host_side(&request.endpoint)
                 .await)
         }
         "NetworkDriver.EndpointOperInfo" => {
             with!(body, async |request: EndpointRequest| server
-                .endpoint_info(&request.endpoint)
-                .await)
+                .endpoint_info(&request.endpoint))
         }
-        "NetworkDriver.Join" => with!(body, async |request: Join| server.join(&request).await),
-        "NetworkDriver.Leave" => {
-            with!(body, async |request: EndpointRequest| server
-                .leave(&request.endpoint)
-                .await)
-        }
+        "NetworkDriver.Join" => with!(body, async |request: Join| server.join(&request)),
         "NetworkDriver.ProgramExternalConnectivity" => {
             with!(body, async |request: EndpointRequest| server
                 .publish_ports(&request)
                 .await)
         }
-        "NetworkDriver.RevokeExternalConnectivity" => {
+        "NetworkDriver.RevokeExternalConnectivity" | "NetworkDriver.Leave" => {
             with!(body, async |request: EndpointRequest| server
                 .revoke_ports(&request.endpoint)
                 .await)

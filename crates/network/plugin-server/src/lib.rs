@@ -1,29 +1,24 @@
 //! Docker's plugin protocol as a server: offers our bridge driver and our address pools to another engine.
 //!
 //! ```text
-//!   engine ── POST /NetworkDriver.Method ──► dispatch ──► Server ──► files                    requested objects
-//!                                                           │   └───► bridge driver ──rows──► netstate
-//!                                                           └───────► cnm::ports
-//!          ── POST /IpamDriver.Method ─────► dispatch ──► Leases ──► files
+//!   engine ── POST /NetworkDriver.Method ──► dispatch ──► network_driver ──► cnm, with the bridge driver
+//!          ── POST /IpamDriver.Method ─────► dispatch ──► leases ──────────► files
 //! ```
 //!
 //! The engine chooses the addresses (or requests them from our IPAM driver) and configures everything inside the container's
 //! namespace. Our part is the host's side: the bridge, the firewall, published ports, and a veth pair, of which the engine
-//! moves one end into the container ([`LinkKind::VethUnmanagedPeer`](netstate::LinkKind::VethUnmanagedPeer)).
+//! moves one end into the container ([`Role::HostSide`](cnm::model::Role::HostSide)).
 #![forbid(unsafe_code)]
 
+mod data_root;
 mod dispatch;
-mod endpoints;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod leases;
-mod networks;
+mod network_driver;
 mod object_dir;
-mod ports;
 pub mod requests;
-mod rows;
-mod startup;
-mod state;
+mod server;
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -44,8 +39,7 @@ use tokio::net::{UnixListener, UnixStream};
 pub use dispatch::{Answer, Plugin, answer_with, read};
 pub use object_dir::ObjectDir;
 use plugin_client::wire::MIME;
-pub use rows::MARK;
-pub use state::{Config, Server};
+pub use server::{Config, MARK, Server};
 
 /// Maximum size of a request. Twice as much as needed to publish every port of a container one by one.
 const MAX_REQUEST: usize = 16 << 20;

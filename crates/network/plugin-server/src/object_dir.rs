@@ -28,11 +28,7 @@ impl<T: Record> ObjectDir<T> {
     /// Reads all objects. A file that cannot be read is skipped with a warning, so that it does not affect the others.
     pub fn all(&self) -> Result<Vec<T>> {
         let mut all = Vec::new();
-        for entry in fs::read_dir(&self.dir).map_err(|e| failed("read", &self.dir, e))? {
-            let path = entry.map_err(|e| failed("read", &self.dir, e))?.path();
-            if path.extension().is_none_or(|e| e != "json") {
-                continue;
-            }
+        for path in record_files(&self.dir)? {
             let read = fs::read(&path).and_then(|text| Ok(json::decode(&text)?));
             match read {
                 Ok(object) => all.push(object),
@@ -59,6 +55,18 @@ impl<T: Record> ObjectDir<T> {
     }
 }
 
-fn failed(what: &str, path: &Path, error: io::Error) -> Error {
+/// Lists the JSON files in a directory. Other files are left from interrupted writes.
+pub(super) fn record_files(dir: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir).map_err(|e| failed("read", dir, e))? {
+        let path = entry.map_err(|e| failed("read", dir, e))?.path();
+        if path.extension().is_some_and(|e| e == "json") {
+            files.push(path);
+        }
+    }
+    Ok(files)
+}
+
+pub(super) fn failed(what: &str, path: &Path, error: io::Error) -> Error {
     Error::system(format!("cannot {what} {}: {error}", path.display()))
 }

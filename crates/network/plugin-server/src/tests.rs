@@ -1,7 +1,6 @@
-use cnm::model::Joined;
 use serde_json::{Value, json};
 
-use super::{requests, rows};
+use super::requests;
 use plugin_client::wire;
 
 const NETWORK: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
@@ -38,37 +37,6 @@ fn read_endpoint(
 ) -> engine_types::Result<(cnm::model::Endpoint, Option<netstate::Mac>)> {
     let request = wire::parse_object(body.to_string().as_bytes()).unwrap();
     requests::endpoint(&request, &read_network(network())?)
-}
-
-#[test]
-fn rows_configure_only_the_host_side() {
-    let (mut endpoint, told) = read_endpoint(endpoint("10.44.0.2/24", "")).unwrap();
-    assert_eq!(told.unwrap().to_string(), "02:42:0a:2c:00:02");
-    endpoint.joined = Some(Joined {
-        ports: vec![cnm::model::Mapping {
-            protocol: "tcp".into(),
-            target: 80,
-            host_ip: std::net::Ipv4Addr::UNSPECIFIED.into(),
-            host_port: Some(8080),
-            count: 1,
-        }],
-        ..Joined::default()
-    });
-    let network = read_network(network()).unwrap();
-    let (owner, rows) = rows::endpoint_rows(&network, &endpoint, true);
-    assert_eq!(owner, format!("endpoint/{ENDPOINT}"));
-    let shown: Vec<String> = rows.iter().map(ToString::to_string).collect();
-    insta::assert_snapshot!(shown.join("\n"));
-
-    let (_, rows) = rows::network_rows(&network, netstate::nft::Unsupported::default());
-    let tables = rows.iter().filter_map(|row| match row {
-        netstate::Row::NftTable(table) => Some(table),
-        netstate::Row::NftElement(element) => Some(&element.table),
-        netstate::Row::NftRule(rule) => Some(&rule.table),
-        _ => None,
-    });
-    assert!(tables.clone().count() > 10);
-    assert!(tables.into_iter().all(|table| table.name == rows::MARK));
 }
 
 #[test]

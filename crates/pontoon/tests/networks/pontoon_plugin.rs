@@ -78,7 +78,7 @@ fn plugin_state(host: &Host) -> Vec<String> {
     let links =
         host.ok("ip -o link | cut -d: -f2 | cut -d@ -f1 | grep -E '^ (br-|veth|vetc)' || true");
     let files = host.ok(&format!(
-        "ls {0}/plugin-data/networks {0}/plugin-data/pools {0}/plugin-data/addresses {0}/plugin-run/endpoints | grep json || true",
+        "ls {0}/plugin-data/pools {0}/plugin-data/addresses | grep json || true",
         host.dir().display()
     ));
     // The chain `transit` stays as long as forwarding is on.
@@ -238,6 +238,11 @@ fn docker_uses_pontoon_as_network_and_ipam_driver() {
     });
 
     h1.ok("docker rm -f web c2 c3 c4 && docker network rm net inner");
+    assert_eq!(plugin_state(&h1), Vec::<String>::new());
+
+    // The store has nothing left that a new process would bring back.
+    server.kill();
+    server.process = spawn(&h1, &server.socket);
     assert_eq!(plugin_state(&h1), Vec::<String>::new());
 
     assert_ipam_driver_works(&h1, &mut server);

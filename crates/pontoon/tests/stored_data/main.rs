@@ -7,6 +7,7 @@ mod common;
 mod description;
 mod fixtures;
 mod interface;
+mod plugin_upgrade;
 mod power_cuts;
 mod rolling_upgrade;
 mod site;

@@ -12,6 +12,7 @@ mod expose;
 mod flow_names;
 mod gateway_bridge;
 mod host_networks;
+mod host_side;
 mod host_tunnel;
 mod ingress;
 mod load;

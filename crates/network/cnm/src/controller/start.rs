@@ -73,9 +73,13 @@ impl Controller {
         boxed::spawn(plugin::follow_nodes(Arc::downgrade(&context), nodes));
         let refused = context.refused.added.clone();
         boxed::spawn(retry_refused(Arc::downgrade(&context), refused));
-        boxed::spawn(follow_host_resolv_conf(Arc::downgrade(&context)));
-        boxed::spawn(follow_bridge_netfilter(Arc::downgrade(&context)));
-        if !context.config.is_follower {
+        // A plugin has neither resolvers, tunnels, tasks nor a port relay to poll for.
+        let is_plugin = context.config.plugin_table.is_some();
+        if !is_plugin {
+            boxed::spawn(follow_host_resolv_conf(Arc::downgrade(&context)));
+            boxed::spawn(follow_bridge_netfilter(Arc::downgrade(&context)));
+        }
+        if !is_plugin && !context.config.is_follower {
             boxed::spawn(follow_self_managed(Arc::downgrade(&context)));
             boxed::spawn(follow_forward_filters(Arc::downgrade(&context)));
         }

@@ -27,6 +27,7 @@ pub(crate) use policy_filter::Known;
 pub(crate) use relayed_ports::relayed_ports;
 pub use resolver::redirect_rows;
 pub(crate) use route::route;
+pub use rows::move_to_table;
 pub(crate) use rows::{Rows, difference, network_owner, network_rows};
 pub(crate) use sandbox::sandbox_rows;
 pub(crate) use services::ChangedServices;

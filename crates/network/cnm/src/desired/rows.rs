@@ -23,6 +23,21 @@ pub(crate) fn difference(old: Rows, mut new: Rows) -> Vec<OwnerRows> {
     changes
 }
 
+/// Gives the nftables tables of these rows another name.
+pub fn move_to_table<'a>(rows: impl Iterator<Item = &'a mut Row>, name: &str) {
+    for row in rows {
+        let table = match row {
+            Row::NftTable(table) => table,
+            Row::NftChain(chain) => &mut chain.table,
+            Row::NftSet(set) => &mut set.table,
+            Row::NftElement(element) => &mut element.table,
+            Row::NftRule(rule) => &mut rule.table,
+            _ => continue,
+        };
+        table.name = name.into();
+    }
+}
+
 pub(super) fn default_route(v6: bool) -> IpNet {
     match v6 {
         false => Ipv4Net::default().into(),

@@ -8,12 +8,15 @@ use super::interface::interface_rows;
 use super::resolver::resolver_rows;
 use super::rows::default_route;
 use crate::driver::{Driver, Gateway};
-use crate::model::{Endpoint, Network, Sandbox};
+use crate::model::{Endpoint, Network, Role, Sandbox};
 use crate::resolv_conf::RESOLVER;
 use crate::state::State;
 
 /// Rows of a sandbox and of each of its endpoints.
 pub(crate) fn sandbox_rows(state: &State, sandbox: &Sandbox) -> Rows {
+    if sandbox.spec.role == Role::HostSide {
+        return host_side_rows(state, sandbox);
+    }
     let mut owners = Rows::new();
     let Some(ns) = sandbox.ns() else {
         return owners;
@@ -47,6 +50,19 @@ pub(crate) fn sandbox_rows(state: &State, sandbox: &Sandbox) -> Rows {
     for interface in &sandbox.spec.interfaces {
         let rows = attached_rows(interface, &ns);
         owners.insert(format!("interface/{}", interface.id), rows);
+    }
+    owners
+}
+
+/// The rows of an ordinary endpoint, without those inside the container's namespace.
+fn host_side_rows(state: &State, sandbox: &Sandbox) -> Rows {
+    let inside = Ns::Named(sandbox.id.clone());
+    let mut owners = Rows::new();
+    for endpoint in &sandbox.endpoints {
+        let mut rows = endpoint_rows(state, sandbox, endpoint, &inside).unwrap_or_default();
+        rows.retain(|row| row.ns() != inside);
+        leave_peer_on_host(&mut rows, endpoint, &endpoint.ifname);
+        owners.insert(format!("endpoint/{}", endpoint.id), rows);
     }
     owners
 }
@@ -141,12 +157,17 @@ fn endpoint_rows(
 /// without an interface name for the same one, and before 29.7 it panics when the second leaves.
 fn leave_interface_to_docker(rows: &mut Vec<Row>, endpoint: &Endpoint, ns: &Ns) {
     rows.retain(|row| !matches!(row, Row::Address { .. } | Row::Route(_)) || row.ns() != *ns);
+    leave_peer_on_host(rows, endpoint, &endpoint.veth_for_docker());
+}
+
+/// Leaves the container's end of the veth pair on the host, under the name `peer`.
+fn leave_peer_on_host(rows: &mut [Row], endpoint: &Endpoint, peer: &str) {
     for row in rows {
         if let Row::Link(link) = row
             && link.name == endpoint.veth()
         {
             link.kind = LinkKind::VethUnmanagedPeer {
-                peer: endpoint.veth_for_docker(),
+                peer: peer.to_owned(),
                 mac: Some(endpoint.mac),
             };
         }

@@ -120,6 +120,13 @@ impl Pool {
 }
 
 impl Network {
+    /// Completes a network of another engine, which tells a plugin neither its name nor where its subnets are from.
+    pub(crate) fn into_host_side(mut self) -> Self {
+        self.name.clone_from(&self.id);
+        self.ipam.driver = "default".into();
+        self
+    }
+
     /// Finds the pool that contains `address`, and its position.
     pub fn pool_of(&self, address: &IpAddr) -> Option<(usize, &Pool)> {
         let mut pools = self.pools.iter().enumerate();

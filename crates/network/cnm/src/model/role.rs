@@ -26,6 +26,9 @@ pub enum Role {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         search_order: SearchOrder,
     },
+    /// One endpoint of another engine, which uses this controller as its plugin. The sandbox has the endpoint's id and no
+    /// namespace: only the veth pair and the published ports are ours.
+    HostSide,
     /// It keeps a network in the kernel and in gossip, so that the first container finds all names at once.
     Anchor,
     /// The host itself.

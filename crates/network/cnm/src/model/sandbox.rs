@@ -147,6 +147,18 @@ impl Sandbox {
         }
     }
 
+    /// See [`Role::HostSide`].
+    pub(crate) fn host_side(endpoint: Endpoint) -> Self {
+        let spec = SandboxSpec {
+            container_id: endpoint.id.clone(),
+            role: Role::HostSide,
+            ..SandboxSpec::default()
+        };
+        let mut sandbox = Self::new(endpoint.id.clone(), spec);
+        sandbox.endpoints.push(endpoint);
+        sandbox
+    }
+
     /// Whether this is the node's own sandbox in the routing mesh, which forwards published ports to tasks.
     pub fn is_ingress(&self) -> bool {
         self.spec.container_id == INGRESS_SANDBOX
@@ -154,10 +166,11 @@ impl Sandbox {
 
     /// The namespace of its interfaces, if it can have any.
     pub fn ns(&self) -> Option<Ns> {
-        if self.spec.role == Role::Host {
-            return Some(Ns::Host);
+        match self.spec.role {
+            Role::Host => Some(Ns::Host),
+            Role::HostSide => None,
+            _ => (self.spec.mode == Mode::Private).then(|| Ns::Named(format!("{:.12}", self.id))),
         }
-        (self.spec.mode == Mode::Private).then(|| Ns::Named(format!("{:.12}", self.id)))
     }
 
     pub(crate) fn has_interface(&self, name: &str) -> bool {

@@ -28,7 +28,7 @@ use table::PortTable;
 
 pub(crate) use parse::ingress_mappings;
 pub use parse::{exposed, merge_ports, published};
-pub use requests::{PublishPath, PublishPaths};
+pub(crate) use requests::{PublishPath, PublishPaths};
 pub(crate) use sockets::{has_ipv6, open_all};
 
 /// Bind attempts per request: on the next port of a range, or again on an exact port.
@@ -38,7 +38,7 @@ const ATTEMPTS: usize = 10;
 const REBIND_PAUSE: Duration = Duration::from_millis(30);
 
 /// The host's ports that containers publish.
-pub struct Ports {
+pub(crate) struct Ports {
     kernel: Arc<dyn KernelNetwork>,
     table: Mutex<PortTable>,
 }

@@ -9,7 +9,7 @@ use crate::driver::{Firewall, Host, PublishesPorts};
 use crate::model::{Endpoint, Mapping, Network, Publish};
 
 /// How packets of one address family get from the host to a container's published ports.
-pub struct PublishPath {
+pub(crate) struct PublishPath {
     /// The container's address.
     pub(crate) container: IpAddr,
     /// Packets are sent to a port of the host, not to the container's address.
@@ -21,7 +21,7 @@ pub struct PublishPath {
 }
 
 /// The paths of IPv4 and of IPv6.
-pub type PublishPaths = [Option<PublishPath>; 2];
+pub(crate) type PublishPaths = [Option<PublishPath>; 2];
 
 impl PublishPath {
     /// The path by an endpoint whose network publishes ports.

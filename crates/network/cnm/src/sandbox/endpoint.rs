@@ -179,7 +179,9 @@ fn interface_name(
         };
     }
     let prefix = match sandbox.spec.role {
-        Role::Own | Role::Anchor => network.option(INTERFACE_PREFIX).unwrap_or("eth"),
+        Role::Own | Role::Anchor | Role::HostSide => {
+            network.option(INTERFACE_PREFIX).unwrap_or("eth")
+        }
         // Docker also takes the first free number. If it counts differently, `describe` corrects the name.
         Role::Borrowed { .. } => "mesh",
         Role::Host => "overlay",

@@ -5,7 +5,7 @@ use engine_types::{Error, Result};
 use super::relay_filter::filter_and_serve;
 use crate::context::Context;
 use crate::desired::relayed_ports;
-use crate::model::{Mapping, Sandbox};
+use crate::model::{Mapping, Role, Sandbox};
 
 /// Reserves host ports for everything that the sandbox publishes, and returns its new mappings. Ports in `current` are kept if
 /// they still fit.
@@ -24,6 +24,10 @@ pub(crate) async fn publish(
         (endpoint, paths, firewall, state.ports.clone())
     };
     let published = ports.publish(&sandbox.spec.ports, &paths, &firewall, current);
+    if sandbox.spec.role == Role::HostSide {
+        // The other engine adds the same words.
+        return published.await;
+    }
     published.await.map_err(|error: Error| {
         error.context(format!(
             "driver failed programming external connectivity on endpoint {} ({endpoint})",

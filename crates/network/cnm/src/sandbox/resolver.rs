@@ -248,7 +248,7 @@ fn settings(context: &Context, state: &State, sandbox: &Sandbox) -> Option<Resol
         upstreams: match role {
             Role::Own => upstreams.collect(),
             Role::Borrowed { .. } => vec![dockers],
-            Role::Anchor | Role::Host => Vec::new(),
+            Role::Anchor | Role::Host | Role::HostSide => Vec::new(),
         },
         ndots_set: conf.ndots_set && role.is_own(),
         endpoints: sandbox

@@ -5,9 +5,10 @@
     reason = "a panic is how a test fails"
 )]
 
-#[path = "../../drivers/tests/common/mod.rs"]
+#[path = "../../../drivers/tests/common/mod.rs"]
 #[allow(dead_code, reason = "each test binary uses a part")]
 mod common;
+mod migration;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use cnm::model::{Endpoint, Network, Pool, Publish, SandboxSpec};
 use cnm::plugin::{NetworkPlugin, Plugins as _};
-use common::{isolated, run, try_run};
+use common::{isolated, run, try_run, wait_until};
 use netstate::{Mac, NetState};
 use plugin_client::Plugins;
 use plugin_server::{self as server, Config, MARK, serve};
@@ -31,6 +32,10 @@ struct RunningServer {
 
 impl RunningServer {
     async fn start() -> Self {
+        Self::try_start().await.unwrap()
+    }
+
+    async fn try_start() -> engine_types::Result<Self> {
         let kernel = NetState::start(netstate::Config {
             netns_dir: "/mnt/run/netns".into(),
             mark: MARK.into(),
@@ -40,20 +45,28 @@ impl RunningServer {
             grace: GRACE,
             ..Config::new("/mnt/data".into(), "/mnt/run".into())
         };
-        let server = server::Server::start(config, kernel.await.unwrap())
-            .await
-            .unwrap();
+        let server = server::Server::start(config, kernel.await.unwrap()).await?;
         let _ = std::fs::remove_file("/mnt/ours.sock");
         let listener = UnixListener::bind("/mnt/ours.sock").unwrap();
         let (stop, stopped) = oneshot::channel();
         let done = tokio::spawn(serve(listener, server, async { drop(stopped.await) }));
-        Self { stop, done }
+        Ok(Self { stop, done })
+    }
+
+    async fn stop(self) {
+        self.stop.send(()).unwrap();
+        self.done.await.unwrap().unwrap();
+        for name in ["networks.redb", "live.redb"] {
+            let path = Path::new("/mnt/data/controller").join(name);
+            let is_free = || std::fs::File::open(&path).unwrap().try_lock().is_ok();
+            wait_until("the store is unlocked", is_free).await;
+        }
+        // Its netstate ends in the background.
+        tokio::time::sleep(Duration::from_millis(400)).await;
     }
 
     async fn restart(self) -> Self {
-        self.stop.send(()).unwrap();
-        self.done.await.unwrap().unwrap();
-        tokio::time::sleep(Duration::from_millis(400)).await;
+        self.stop().await;
         Self::start().await
     }
 }
@@ -115,6 +128,19 @@ fn is_there(link: &str) -> bool {
     try_run(&format!("ip link show {link}")).0
 }
 
+/// Moves a link into the container `/mnt/c`, as an engine does.
+fn take_link(link: &str) {
+    run("touch /mnt/c && unshare --net=/mnt/c true");
+    run(&format!("ip link set {link} netns /mnt/c"));
+    for command in [
+        format!("link set {link} name eth0 up"),
+        "addr add 10.44.0.2/24 dev eth0".into(),
+        "route add default via 10.44.0.1".into(),
+    ] {
+        run(&format!("nsenter --net=/mnt/c ip {command}"));
+    }
+}
+
 #[lab::test(full)]
 fn unused_endpoints_are_removed_after_a_restart_and_used_ones_stay() {
     isolated(async || {
@@ -132,16 +158,7 @@ fn unused_endpoints_are_removed_after_a_restart_and_used_ones_stay() {
             answer.joined.gateways,
             [std::net::IpAddr::from([10, 44, 0, 1])]
         );
-        let link = answer.joined.link.unwrap();
-        // Move the link into a container, as an engine does.
-        run("touch /mnt/c && unshare --net=/mnt/c true");
-        run(&format!("ip link set {link} netns /mnt/c"));
-        for command in [
-            format!("link set {link} name eth0 up"),
-            "addr add 10.44.0.2/24 dev eth0".into(),
-        ] {
-            run(&format!("nsenter --net=/mnt/c ip {command}"));
-        }
+        take_link(&answer.joined.link.unwrap());
         run("ping -c1 -W1 10.44.0.2");
         let ports = plugin.program(&taken, &spec).await.unwrap();
         assert_eq!(ports[0].host_port, Some(8080));
@@ -174,10 +191,51 @@ fn unused_endpoints_are_removed_after_a_restart_and_used_ones_stay() {
         assert!(!is_there("br-dddddddddddd"));
         // Only the rules that restrict forwarding may be left.
         assert!(!try_run("nft list chain ip plugin-pontoon forward").0);
-        // Only the host's id is left.
-        let left = "find /mnt/data /mnt/run -name \"*.json\" -not -path \"*/host/id.json\"";
-        assert_eq!(run(left), "");
-        server.stop.send(()).unwrap();
-        server.done.await.unwrap().unwrap();
+        server.stop().await;
+        let stored = cnm::import::stored(Path::new("/mnt/data/controller"));
+        assert_eq!(stored.unwrap(), []);
+    });
+}
+
+#[lab::test(full)]
+fn a_reboot_keeps_networks_and_frees_the_ports_of_endpoints() {
+    isolated(async || {
+        let server = RunningServer::start().await;
+        let plugin = client().await;
+        plugin.create_network(&network('a')).await.unwrap();
+        let (before, after) = (endpoint('b', 2), endpoint('c', 3));
+        let spec = publishes(8080);
+        plugin.create_endpoint(&before, &spec).await.unwrap();
+        plugin.program(&before, &spec).await.unwrap();
+        // All rows are in the plugin's own table, and none needs a namespace.
+        assert_eq!(run("nft list tables | grep -v plugin-pontoon; true"), "");
+        assert_eq!(run("ls /mnt/run/netns 2>/dev/null; true"), "");
+        server.stop().await;
+        run("ip link del vethbbbbbbb && ip link del br-aaaaaaaaaaaa && nft flush ruleset");
+
+        let server = RunningServer::start().await;
+        let plugin = client().await;
+        assert!(is_there("br-aaaaaaaaaaaa") && !is_there("vethbbbbbbb"));
+        plugin.create_endpoint(&after, &spec).await.unwrap();
+        let ports = plugin.program(&after, &spec).await.unwrap();
+        assert_eq!(ports[0].host_port, Some(8080));
+        // The engine cleans up after its former containers.
+        assert_eq!(plugin.forget(&before).await, []);
+        assert!(run("nft list table ip plugin-pontoon").contains("10.44.0.3 . 80"));
+        server.stop().await;
+    });
+}
+
+#[lab::test(full)]
+fn a_network_with_a_policy_is_refused() {
+    isolated(async || {
+        let server = RunningServer::start().await;
+        let mut network = network('a');
+        let options = &mut network.options;
+        options.insert("pontoon.allow.from".into(), "10.0.0.0/8".into());
+        let error = client().await.create_network(&network).await.unwrap_err();
+        assert!(error.message.contains("cannot be enforced"), "{error}");
+        assert!(!is_there("br-aaaaaaaaaaaa"));
+        server.stop().await;
     });
 }
