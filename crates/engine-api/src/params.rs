@@ -2,6 +2,7 @@
 
 use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;
+use engine_types::syntax::parse_unix_time;
 use engine_types::{Error, Filters};
 
 use crate::reply::Failure;
@@ -80,20 +81,11 @@ impl Params {
     pub fn timestamp(&self, key: &str) -> Result<Option<(i64, i32)>, Error> {
         match self.text(key) {
             "" | "0" => Ok(None),
-            text => timestamp(text)
+            text => parse_unix_time(text)
                 .map(Some)
                 .ok_or_else(|| Error::invalid(format!("invalid value for {key}: '{text}'"))),
         }
     }
-}
-
-fn timestamp(text: &str) -> Option<(i64, i32)> {
-    let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
-    if fraction.len() > 9 || !fraction.bytes().all(|b| b.is_ascii_digit()) {
-        return None;
-    }
-    let nanos = format!("{fraction:0<9}").parse().ok()?;
-    Some((seconds.parse().ok()?, nanos))
 }
 
 #[cfg(test)]

@@ -213,6 +213,6 @@ pub fn filters(data: &[u8]) {
         filters
     );
     let keys: Vec<&str> = filters.0.keys().map(String::as_str).collect();
-    assert!(filters.validate(&keys).is_ok());
-    let _ = fuzzing::until(&filters);
+    assert!(filters.validate(&keys).is_ok() || filters.0.values().any(Vec::is_empty));
+    fuzzing::filter_values(&filters);
 }

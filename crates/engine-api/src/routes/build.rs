@@ -95,6 +95,10 @@ fn options(params: &Params) -> Result<BuildOptions> {
     let number = |name| Ok::<i64, Error>(params.number(name)?.unwrap_or_default());
     let args: BTreeMap<String, Option<String>> = json_parameter(params, "buildargs")?;
     let hosts = params.all("extrahosts").flat_map(|hosts| hosts.split(','));
+    let hosts = Vec::from_iter(hosts.filter(|host| !host.is_empty()).map(String::from));
+    for host in &hosts {
+        engine_types::syntax::parse_extra_host(host)?;
+    }
     Ok(BuildOptions {
         dockerfile: params.text("dockerfile").to_owned(),
         tags: params
@@ -116,12 +120,7 @@ fn options(params: &Params) -> Result<BuildOptions> {
         cache_from: json_parameter(params, "cachefrom")?,
         host: HostConfig {
             network_mode: params.text("networkmode").to_owned(),
-            extra_hosts: Some(
-                hosts
-                    .filter(|host| !host.is_empty())
-                    .map(Into::into)
-                    .collect(),
-            ),
+            extra_hosts: Some(hosts),
             shm_size: number("shmsize")?,
             resources: Resources {
                 memory: number("memory")?,

@@ -64,7 +64,7 @@ async fn list(State(api): State<Api>, nodes: Nodes, naming: Naming, params: Para
     let before = take_bound(&api, &nodes, &mut filters, "before").await?;
     let since = take_bound(&api, &nodes, &mut filters, "since").await?;
     let limit = usize::try_from(params.number::<i64>("limit")?.unwrap_or(0)).unwrap_or(0);
-    let all = params.flag("all") || before.is_some() || since.is_some();
+    let all = params.flag("all") || limit > 0;
     let mut target = format!("/containers/json?all={all}&{}", filters_parameter(&filters));
     if before.is_none() {
         target += &format!("&limit={limit}");
@@ -118,11 +118,11 @@ async fn take_bound(
     filters: &mut Filters,
     key: &str,
 ) -> Result<Option<Created>> {
-    let references = filters.0.remove(key).unwrap_or_default();
-    let Some(reference) = references.first() else {
+    let Some(reference) = filters.single(key)?.map(str::to_owned) else {
         return Ok(None);
     };
-    let found = find::search(api, nodes, Kind::Container, reference, Need::KnownHolders)
+    filters.0.remove(key);
+    let found = find::search(api, nodes, Kind::Container, &reference, Need::KnownHolders)
         .await?
         .one()?;
     let mut row = Row::new(&found.node, found.row);

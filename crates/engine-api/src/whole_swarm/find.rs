@@ -230,10 +230,18 @@ struct Question {
     task: Option<String>,
 }
 
+/// Returns a `name` filter that selects at least this name. It has no escapes, which a node of 0.6.0 would take literally.
+fn name_pattern(name: &str) -> String {
+    match name.split_once(|c| r"\+*?()|[]{}^$".contains(c)) {
+        Some((start, _)) => format!("^{start}"),
+        None => format!("^{name}$"),
+    }
+}
+
 impl Question {
     async fn matches(&self, nodes: &Nodes) -> Result<Vec<Found>> {
         let names = [&self.name].into_iter().chain(&self.task);
-        let names = Vec::from_iter(names.map(|name| format!("^{name}$")));
+        let names = Vec::from_iter(names.map(|name| name_pattern(name)));
         let mut filters = vec![("name", names)];
         if self.kind != Kind::Volume && self.name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             filters.push(("id", vec![self.name.clone()]));

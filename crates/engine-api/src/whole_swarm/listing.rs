@@ -141,8 +141,7 @@ pub async fn not_dangling(
     filters: &Filters,
 ) -> Result<BTreeSet<String>> {
     let mut ids = BTreeSet::new();
-    let wanted = filters.get("dangling").concat().to_lowercase();
-    if !matches!(wanted.as_str(), "1" | "t" | "true") {
+    if filters.boolean("dangling")? != Some(true) {
         return Ok(ids);
     }
     let opposite = Filters(BTreeMap::from([("dangling".into(), vec!["false".into()])]));

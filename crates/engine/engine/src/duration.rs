@@ -1,32 +1,6 @@
-//! Durations in Go's text forms, which Docker reads and prints.
+//! Durations in Go's text forms, which Docker prints.
 
 use std::time::Duration;
-
-/// Parses `1m30s`; returns nanoseconds.
-pub fn parse(text: &str) -> Option<i64> {
-    let mut total = 0.0;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, tail) = rest.split_at(digits);
-        let unit = tail
-            .find(|c: char| c.is_ascii_digit())
-            .unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit);
-        let scale = match unit {
-            "ns" => 1.0,
-            "us" | "µs" => 1e3,
-            "ms" => 1e6,
-            "s" => 1e9,
-            "m" => 60e9,
-            "h" => 3600e9,
-            _ => return None,
-        };
-        total += number.parse::<f64>().ok()? * scale;
-        rest = tail;
-    }
-    (!text.is_empty()).then_some(total as i64)
-}
 
 /// Prints `50ms`, `30s`, `1m30s`.
 pub(crate) fn text(time: Duration) -> String {

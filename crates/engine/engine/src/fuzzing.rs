@@ -7,11 +7,12 @@ use engine_types::{Filters, Result};
 
 use crate::archive::{compression, tar_split, unpack};
 use crate::files::root::Root;
-use crate::filter;
 use crate::image::file::ImageFile;
 use crate::image::layers::Layers;
 use crate::image::load;
 use crate::image::reference::Reference;
+use crate::image::reference_filter::ReferenceFilter;
+use crate::image::variables::{EXPANSION_LIMIT, expand};
 use crate::log::line;
 use crate::streams::StdStream;
 
@@ -80,7 +81,16 @@ pub fn reference(text: &str) -> Result<(String, Option<String>)> {
     Ok((reference.tagged(), reference.digest))
 }
 
-/// Parses the `until` filter to seconds since 1970.
-pub fn until(filters: &Filters) -> Result<Option<i64>> {
-    filter::until(filters)
+/// Reads the filters that have a grammar of their own, and the values of `expand` as words of a Dockerfile.
+pub fn filter_values(filters: &Filters) {
+    let _ = filters.earliest_until(|| jiff::tz::TimeZone::UTC);
+    let _ = filters.patterns("name").map(|names| names.accept("web-1"));
+    if let Ok(Some(references)) = ReferenceFilter::new(filters.get("reference")) {
+        references.matches("me/app:1");
+    }
+    let variables = [("A".to_owned(), "v1.2".to_owned())].into();
+    let mut room = EXPANSION_LIMIT;
+    for text in filters.get("expand") {
+        let _ = expand(text, &variables, &mut room);
+    }
 }

@@ -40,7 +40,6 @@ mod engine;
 mod error;
 mod events;
 mod files;
-mod filter;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod image;

@@ -22,13 +22,11 @@ fn parse(text: &str, unit: i64) -> Result<i64> {
         "m" | "mb" | "mib" => 2,
         "g" | "gb" | "gib" => 3,
         "t" | "tb" | "tib" => 4,
+        "p" | "pb" | "pib" => 5,
         _ => return Err(invalid()),
     };
     let unit = unit.pow(exponent);
     let number = number.strip_suffix(' ').unwrap_or(number);
-    if let Ok(number) = number.parse::<u32>() {
-        return Ok(i64::from(number) * unit);
-    }
     let parsed = number.parse::<f64>().ok().map(|n| n * unit as f64);
     let digits = number.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     parsed
@@ -63,6 +61,7 @@ mod tests {
             "nan",
             "1e9",
             "99999999999t",
+            "16777217t",
         ] {
             assert!(parse_size(text).is_err(), "{text}");
         }

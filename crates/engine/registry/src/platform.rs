@@ -91,8 +91,17 @@ impl Platform {
             "aarch64" => "arm64",
             "x86" | "i386" | "i686" => "386",
             "powerpc64" => "ppc64le",
-            "armhf" => "arm",
+            "armhf" | "armel" => "arm",
             other => other,
+        };
+        self.variant = match (self.architecture.as_str(), self.variant.as_str()) {
+            ("armel", _) => "v6".to_owned(),
+            ("armhf" | "i386", _) => String::new(),
+            // `7`, `v7` and `v7.0` are one variant.
+            (_, variant) if architecture.starts_with("arm") && !variant.is_empty() => {
+                format!("v{}", variant.trim_prefix('v').trim_suffix(".0"))
+            }
+            (_, variant) => variant.to_owned(),
         };
         if self.variant == usual_variant(architecture) {
             self.variant.clear();
@@ -187,6 +196,8 @@ mod tests {
             ("aarch64", "arm64/v8 arm/v6 arm/v5 "),
             (r#"{"os":"linux","architecture":"arm"}"#, "arm/v6 arm/v5 "),
             ("linux/arm/v5", "arm/v5 "),
+            ("linux/armel", "arm/v6 arm/v5 "),
+            ("linux/arm64/v8.0", "arm64/v8 arm/v6 arm/v5 "),
             ("linux/s390x", ""),
             ("Windows", ""),
         ] {

@@ -5,6 +5,7 @@ use cnm::model::option::ENCRYPTED;
 pub use cnm::model::option::{
     ANNOUNCEMENT_INTERVAL, ANNOUNCEMENTS, ENABLE_IPV4, ENABLE_IPV6, MTU, MULTICAST, PREFER_HEALTHY,
 };
+use engine_types::syntax::parse_bool;
 use engine_types::{Error, Result};
 
 pub const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
@@ -37,15 +38,10 @@ pub fn boolean(network: &Network, key: &str, default: bool) -> Result<bool> {
     let Some(value) = network.option(key) else {
         return Ok(default);
     };
-    match value {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(invalid_value(
-            key,
-            value,
-            &format!("strconv.ParseBool: parsing {value:?}: invalid syntax"),
-        )),
-    }
+    parse_bool(value).ok_or_else(|| {
+        let why = format!("strconv.ParseBool: parsing {value:?}: invalid syntax");
+        invalid_value(key, value, &why)
+    })
 }
 
 /// Whether packets between hosts are encrypted. As in Docker, the option's value does not matter.

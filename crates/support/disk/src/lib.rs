@@ -23,6 +23,7 @@ mod room;
 mod root;
 mod table;
 mod text;
+mod time_zone;
 
 #[cfg(test)]
 mod tests;
@@ -43,3 +44,4 @@ pub use room::{check_room, is_unwritable};
 pub use root::{check_root, pin_folder, pin_root};
 pub use table::Table;
 pub use text::{parse_json, read_text};
+pub use time_zone::time_zone;

@@ -27,6 +27,10 @@ impl Time {
             &self.0
         }
     }
+    /// Returns the start of 1970 for a text that is no time.
+    pub fn timestamp(&self) -> jiff::Timestamp {
+        self.as_str().parse().unwrap_or_default()
+    }
     pub fn is_zero(&self) -> bool {
         self.0.is_empty() || self.0 == ZERO_TIME
     }

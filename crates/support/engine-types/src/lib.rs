@@ -13,7 +13,7 @@
 //! show them in their normal form, and never an invalid one.
 //!
 //! The crate also has what several crates need in order to read requests and fail as Docker does:
-//! [`Error`], ids and look-up by name ([`id`]), image references ([`mod@reference`]), [`Filters`], and
+//! [`Error`], ids and look-up by name ([`id`]), image references ([`mod@reference`]), [`Filters`], small grammars ([`syntax`]), and
 //! Go's rules for JSON ([`from_json`]). It does no I/O: what a request does is up to `engine`, `cnm`
 //! and `swarm-node`, and HTTP to `engine-api`.
 
@@ -34,13 +34,14 @@ pub mod ports;
 pub mod reference;
 mod request;
 pub mod swarm;
+pub mod syntax;
 pub mod system;
 pub mod traffic;
 pub mod volume;
 
 pub use address::to_json_verbatim;
 pub use error::{Error, ErrorKind, Result};
-pub use filters::Filters;
+pub use filters::{Filters, Patterns};
 pub use go::{
     Base64, Empty, StrSlice, Time, is_empty, no_items, null_default, null_values, str_slice,
 };

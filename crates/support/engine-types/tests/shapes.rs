@@ -188,7 +188,7 @@ fn times_are_written_like_in_go() {
 #[test]
 fn parses_both_forms_of_filters() {
     for text in [
-        r#"{"label":{"a=b":true,"c":true,"off":false}}"#,
+        r#"{"label":{"a=b":true,"c":true}}"#,
         r#"{"label":["a=b","c"]}"#,
     ] {
         let filters: Filters = serde_json::from_str(text).unwrap();

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use engine::toolkit::syntax::{EXPANSION_LIMIT, expand, parse_duration};
+use engine::toolkit::syntax::{EXPANSION_LIMIT, expand, split_words};
+use engine_types::syntax::parse_duration;
 use engine_types::{Error, Result};
 use parse_dockerfile::{Command, Dockerfile, Flag, Instruction};
 
@@ -99,6 +100,7 @@ pub(super) fn outline(
                 let value = flag.value.as_ref();
                 let value =
                     value.and_then(|value| Some((parse_duration(&value.value)?, value.span.end)));
+                let value = value.filter(|(interval, _)| *interval >= 0);
                 let (interval, end) = value.ok_or_else(|| {
                     Error::invalid("HEALTHCHECK --start-interval needs a duration, such as 5s")
                 })?;
@@ -210,11 +212,15 @@ fn global_args(
         })
         .collect();
     for arg in parsed.global_args() {
-        for definition in arg.arguments.value.split_whitespace() {
-            let (name, default) = definition.split_once('=').unwrap_or((definition, ""));
-            let value = match build_args.get(name) {
-                Some(value) => value.clone(),
-                None => expand(default.trim_matches(['"', '\'']), &args, room)?,
+        for definition in split_words(&arg.arguments.value) {
+            let (name, default) = match definition.split_once('=') {
+                Some((name, default)) => (name, Some(default)),
+                None => (definition, None),
+            };
+            let value = match (build_args.get(name), default) {
+                (Some(value), _) => value.clone(),
+                (None, Some(default)) => expand(default, &args, room)?,
+                (None, None) => continue,
             };
             args.insert(name.to_owned(), value);
         }

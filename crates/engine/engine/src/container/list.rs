@@ -1,5 +1,6 @@
 //! `docker ps`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use engine_types::container::{HealthSummary, HostConfigSummary, NetworkSettingsSummary, Summary};
@@ -9,14 +10,26 @@ use crate::container::ports;
 use crate::container::status::status_text;
 use crate::engine::{Engine, Inner};
 use crate::files::tree;
-use crate::filter::{name_matches, seconds};
 use crate::model::record::Record;
 use crate::state::container::Container;
 use crate::volume::mount_points;
 
 const FILTERS: &[&str] = &[
-    "ancestor", "before", "expose", "exited", "health", "id", "is-task", "label", "name",
-    "network", "publish", "since", "status", "volume",
+    "ancestor",
+    "annotation",
+    "before",
+    "expose",
+    "exited",
+    "health",
+    "id",
+    "is-task",
+    "label",
+    "name",
+    "network",
+    "publish",
+    "since",
+    "status",
+    "volume",
 ];
 
 const STATES: &[&str] = &[
@@ -29,6 +42,8 @@ const STATES: &[&str] = &[
     "dead",
 ];
 
+const HEALTH_STATES: &[&str] = &["none", "starting", "healthy", "unhealthy"];
+
 impl Engine {
     pub async fn list(
         &self,
@@ -38,16 +53,21 @@ impl Engine {
         filters: &Filters,
     ) -> Result<Vec<Summary>> {
         filters.validate(FILTERS)?;
-        for status in filters.get("status") {
-            if !STATES.contains(&status.as_str()) {
-                return Err(Error::invalid(format!(
-                    "invalid filter 'status={status}': invalid value for state ({status}): must be one of {}",
-                    STATES.join(", ")
-                )));
-            }
+        check_values(filters, "status", "state", STATES)?;
+        check_values(filters, "health", "health", HEALTH_STATES)?;
+        if let Some(code) = filters
+            .get("exited")
+            .iter()
+            .find(|code| code.parse::<i64>().is_err())
+        {
+            return Err(Error::invalid(format!(
+                "invalid filter 'exited={code}': not a number"
+            )));
         }
+        let is_task = filters.boolean("is-task")?;
+        let names = filters.patterns("name")?;
         let time_of = |key: &str| -> Result<Option<Time>> {
-            match filters.get(key).first() {
+            match filters.single(key)? {
                 None => Ok(None),
                 Some(name) => Ok(Some(
                     self.inner
@@ -60,12 +80,7 @@ impl Engine {
         let (before, since) = (time_of("before")?, time_of("since")?);
         let ancestors = self.ancestors(filters);
         let selected_ports = ports::Selection::of(filters)?;
-        let all = all
-            || limit.is_some()
-            || before.is_some()
-            || since.is_some()
-            || !filters.get("status").is_empty()
-            || !filters.get("exited").is_empty();
+        let all = all || limit.is_some() || !filters.get("status").is_empty();
         let mut found: Vec<(Arc<Container>, Record)> = self
             .inner
             .containers
@@ -77,6 +92,8 @@ impl Engine {
             })
             .filter(|(container, record)| {
                 (all || record.state.running || record.state.restarting)
+                    && is_task.is_none_or(|wanted| wanted == record.managed)
+                    && (names.accept(&record.name) || names.accept(&format!("/{}", record.name)))
                     && before.as_ref().is_none_or(|limit| record.created < *limit)
                     && since.as_ref().is_none_or(|limit| record.created > *limit)
                     && ancestors
@@ -105,16 +122,31 @@ impl Engine {
         Ok(rows)
     }
 
-    /// Ids of the images in the `ancestor` filters. A missing image matches no container.
-    fn ancestors(&self, filters: &Filters) -> Option<Vec<String>> {
+    /// Ids of the images in the `ancestor` filters, and of their descendants. A missing image matches no container.
+    fn ancestors(&self, filters: &Filters) -> Option<BTreeSet<String>> {
         let names = filters.get("ancestor");
-        (!names.is_empty()).then(|| {
-            names
-                .iter()
-                .filter_map(|name| self.inner.images.find(name).ok())
-                .map(|image| image.id.clone())
-                .collect()
-        })
+        if names.is_empty() {
+            return None;
+        }
+        let images = &self.inner.images;
+        let named = names.iter().flat_map(|name| images.find(name));
+        let mut ids = BTreeSet::from_iter(named.map(|image| image.id.clone()));
+        let mut files = Vec::new();
+        for image in images.all() {
+            files.extend(
+                image
+                    .parsed()
+                    .map(|file| (file.history.len(), file.parent, image.id.clone())),
+            );
+        }
+        // A child has a longer history than its parent, and comes after it.
+        files.sort();
+        for (_, parent, id) in files {
+            if ids.contains(&parent) {
+                ids.insert(id);
+            }
+        }
+        Some(ids)
     }
 
     fn matches(
@@ -126,9 +158,11 @@ impl Engine {
     ) -> bool {
         let labels = record.config.labels.clone().unwrap_or_default();
         let state = &record.state;
-        filters.any("id", |want| container.id.starts_with(want))
-            && filters.any("name", |want| name_matches(want, &record.name))
-            && filters.labels_match("label", &labels)
+        let annotations = record.host_config.annotations.clone().unwrap_or_default();
+        filters.any("id", |want| {
+            !want.is_empty() && container.id.starts_with(want)
+        }) && filters.labels_match("label", &labels)
+            && filters.labels_match("annotation", &annotations)
             && filters.any("status", |want| state.status() == want)
             && filters.any("exited", |want| {
                 !state.running
@@ -142,12 +176,14 @@ impl Engine {
                     .map_or("none", |health| health.status.as_str())
                     == want
             })
-            && filters.any("is-task", |want| {
-                (want == "true" || want == "1") == record.managed
-            })
             && filters.any("volume", |want| {
                 mount_points::for_api(record).iter().any(|point| {
-                    point.name == want || point.destination == want || point.source == want
+                    let name = if point.name.is_empty() {
+                        &point.source
+                    } else {
+                        &point.name
+                    };
+                    name == want || point.destination == want
                 })
             })
             && filters.any("network", |want| {
@@ -164,6 +200,20 @@ impl Engine {
                 let published = self.inner.networks.ports(&container.id);
                 selected.matches(&ports::rows(&published, record))
             })
+    }
+}
+
+fn check_values(filters: &Filters, key: &str, what: &str, known: &[&str]) -> Result<()> {
+    match filters
+        .get(key)
+        .iter()
+        .find(|value| !known.contains(&value.as_str()))
+    {
+        Some(value) => Err(Error::invalid(format!(
+            "invalid filter '{key}={value}': invalid value for {what} ({value}): must be one of {}",
+            known.join(", ")
+        ))),
+        None => Ok(()),
     }
 }
 
@@ -187,7 +237,7 @@ impl Inner {
             image: self.image_name(record),
             image_id: record.image_id.clone(),
             command: command.join(" "),
-            created: seconds(&record.created),
+            created: record.created.timestamp().as_second(),
             health: Some(HealthSummary {
                 status: health.map_or("none", |health| &health.status).to_owned(),
                 failing_streak: health.map_or(0, |health| health.failing_streak),

@@ -41,7 +41,8 @@ fn all(filters: &Filters, key: &str) -> Result<BTreeSet<(String, u16)>> {
                 "filter for '{key}' should not contain ':': {text}"
             )));
         }
-        let (range, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+        let port = text.trim_suffix('/');
+        let (range, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
         let bad =
             |why: String| Error::system(format!("error while looking up for {key} {text}: {why}"));
         if range.is_empty() {

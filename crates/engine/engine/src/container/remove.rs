@@ -12,7 +12,6 @@ use crate::database::{CONTAINERS, Write};
 use crate::engine::{Engine, Inner};
 use crate::error::{blocking, lock};
 use crate::files::directory::{has_entries, remove_dir};
-use crate::filter::{labels_allowed, seconds, until};
 use crate::metrics::Action;
 use crate::model::mount::ContainerMount;
 use crate::runtime::signal;
@@ -153,16 +152,15 @@ impl Engine {
     pub async fn prune(&self, filters: &Filters) -> Result<(Vec<String>, u64)> {
         filters.validate(&["label", "label!", "until"])?;
         self.check_data_root()?;
-        let until = until(filters)?;
+        let until = filters.until(disk::time_zone)?;
         let (mut removed, mut freed) = (Vec::new(), 0);
         for container in self.inner.containers.all() {
             let record = container.record();
             let labels = record.config.labels.clone().unwrap_or_default();
             let wanted = !record.state.running
                 && !record.state.restarting
-                && until.is_none_or(|limit| seconds(&record.created) < limit)
-                && filters.labels_match("label", &labels)
-                && labels_allowed(filters, &labels);
+                && until.is_none_or(|limit| record.created.timestamp() < limit)
+                && filters.selects_labels(&labels);
             if !wanted {
                 continue;
             }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use engine_types::container::{HealthConfig, HostConfig};
+use engine_types::syntax::{parse_bool, parse_extra_host};
 use engine_types::{Error, PortMap, PortSet, Result};
 
 use crate::config::Defaults;
@@ -125,13 +126,17 @@ fn check_modes(host: &HostConfig) -> Result<()> {
         ));
     }
     for option in host.security_opt.iter().flatten() {
-        let (name, value) = option.split_once(['=', ':']).unwrap_or((option, ""));
+        let (name, value) = option.split_once(['=', ':']).unwrap_or((option, "true"));
         let known = match name {
-            "no-new-privileges" => matches!(value, "" | "true" | "false"),
+            "no-new-privileges" | "writable-cgroups" => parse_bool(value).is_some(),
+            _ if name == option => {
+                return Err(Error::invalid(format!(
+                    "invalid --security-opt 1: {option:?}"
+                )));
+            }
             "seccomp" | "apparmor" => true,
             // Labels have no effect on hosts without SELinux, as in Docker.
             "label" => value == "disable" || !Path::new("/sys/fs/selinux/enforce").exists(),
-            "writable-cgroups" => matches!(value, "" | "true" | "false"),
             _ => false,
         };
         match name {
@@ -157,6 +162,9 @@ pub(crate) fn check_addresses(record: &Record) -> Result<()> {
     let config = &record.config;
     if let Some(server) = host.dns.iter().flatten().find(|server| !server.is_valid()) {
         return Err(Error::invalid(format!("bad nameserver address {server}")));
+    }
+    for entry in host.extra_hosts.iter().flatten() {
+        parse_extra_host(entry)?;
     }
     let mut invalid_ports = config.exposed_ports.iter().flat_map(PortSet::invalid_names);
     if host.publish_all_ports

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use engine_types::container::{Config, HealthConfig};
+use engine_types::syntax::parse_duration;
 use engine_types::{Empty, Error, PortSet, Result};
 
-use super::variables::{self, EXPANSION_LIMIT, Variables};
-use crate::duration;
+use super::variables::{EXPANSION_LIMIT, Variables, expand, split_words};
 use crate::files::root::clean;
+use crate::runtime::signal;
 
 /// Applies the instructions in `changes`, one on each line. Variables come from `config`, or else from `inherited`.
 pub(crate) fn apply(config: &mut Config, inherited: &[String], changes: &str) -> Result<()> {
@@ -69,17 +70,24 @@ fn apply_line(config: &mut Config, change: &str, words: &mut Words<'_>) -> Resul
             if let Some(port) = ports.invalid_names().next() {
                 return Err(Error::invalid(format!("invalid containerPort: {port}")));
             }
+            let mut protocols = ports.ranges().map(|range| range.rest.trim_prefix('/'));
+            if let Some(unknown) = protocols.find(|name| !matches!(*name, "tcp" | "udp" | "sctp")) {
+                return Err(Error::invalid(format!("invalid proto: {unknown}")));
+            }
             config
                 .exposed_ports
                 .get_or_insert_default()
                 .extend(ports.iter());
         }
         "VOLUME" => {
-            let paths = match command_list(rest) {
-                Some(list) => list.iter().map(|path| words.whole(path)).collect(),
-                None => words.split(rest, true),
-            };
-            for path in paths? {
+            let plain = || rest.split_whitespace().map(str::to_owned).collect();
+            for path in command_list(rest).unwrap_or_else(plain) {
+                let path = words.whole(path.trim())?;
+                if path.is_empty() {
+                    return Err(Error::invalid(
+                        "VOLUME specified can not be an empty string",
+                    ));
+                }
                 config
                     .volumes
                     .get_or_insert_default()
@@ -94,7 +102,10 @@ fn apply_line(config: &mut Config, change: &str, words: &mut Words<'_>) -> Resul
             let path = clean(&path).unwrap_or_default();
             config.working_dir = format!("/{}", path.display());
         }
-        "STOPSIGNAL" => config.stop_signal = words.whole(rest)?,
+        "STOPSIGNAL" => {
+            config.stop_signal = words.whole(rest)?;
+            signal::parse(&config.stop_signal)?;
+        }
         "ONBUILD" => config
             .on_build
             .get_or_insert_default()
@@ -121,7 +132,7 @@ fn command_list(text: &str) -> Option<Vec<String>> {
         .flatten()
 }
 
-/// Reads words as a shell does: with quotes, backslashes and variables.
+/// Reads words with the variables that an instruction sees.
 struct Words<'a> {
     variables: Variables,
     room: &'a mut usize,
@@ -130,56 +141,24 @@ struct Words<'a> {
 impl Words<'_> {
     /// Parses `key=value key="a value"`, or the old form `key value`.
     fn pairs(&mut self, text: &str) -> Result<Vec<(String, String)>> {
-        let first = text.split_whitespace().next().unwrap_or_default();
+        let first = split_words(text).next().unwrap_or_default();
         if !first.contains('=') {
             let (key, value) = text
                 .split_once(char::is_whitespace)
                 .ok_or_else(|| Error::invalid(format!("{text} must have two arguments")))?;
             return Ok(vec![(self.whole(key)?, self.whole(value.trim())?)]);
         }
-        let pair = |word: String| match word.split_once('=') {
-            Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
-            None => Err(Error::invalid(format!(
-                "can't find = in {word:?}, must be of the form name=value"
+        let pair = |word: &str| match word.split_once('=') {
+            Some((key, value)) if !key.is_empty() => Ok((self.whole(key)?, self.whole(value)?)),
+            _ => Err(Error::invalid(format!(
+                "{word:?} must be of the form name=value"
             ))),
         };
-        self.split(text, true)?.into_iter().map(pair).collect()
+        split_words(text).map(pair).collect()
     }
 
     fn whole(&mut self, text: &str) -> Result<String> {
-        Ok(self.split(text, false)?.concat())
-    }
-
-    fn split(&mut self, text: &str, at_spaces: bool) -> Result<Vec<String>> {
-        let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
-        let mut chars = text.chars();
-        while let Some(c) = chars.next() {
-            if at_spaces && quote.is_none() && c.is_whitespace() {
-                words.extend(word.take());
-                continue;
-            }
-            let word = word.get_or_insert_default();
-            match (c, quote) {
-                ('\\', None) => word.extend(chars.next()),
-                ('\\', Some('"')) if chars.as_str().starts_with(['"', '$', '\\']) => {
-                    word.extend(chars.next())
-                }
-                ('$', None | Some('"')) => {
-                    let (value, rest) =
-                        variables::value(chars.as_str(), &self.variables, self.room)?;
-                    word.push_str(&value);
-                    chars = rest.chars();
-                }
-                (c, Some(open)) if c == open => quote = None,
-                ('"' | '\'', None) => quote = Some(c),
-                (c, _) => word.push(c),
-            }
-        }
-        if quote.is_some() {
-            return Err(Error::invalid(format!("{text}: a quote is not closed")));
-        }
-        words.extend(word);
-        Ok(words)
+        expand(text, &self.variables, self.room)
     }
 }
 
@@ -192,13 +171,16 @@ fn healthcheck(text: &str) -> Result<HealthConfig> {
         rest = after.trim_start();
         let (name, value) = flag.split_once('=').unwrap_or((flag, ""));
         let invalid = || Error::invalid(format!("invalid HEALTHCHECK flag --{flag}"));
-        let duration = || duration::parse(value).ok_or_else(invalid);
+        let is_allowed = |nanos: &i64| *nanos == 0 || *nanos >= 1_000_000;
+        let duration = || parse_duration(value).filter(is_allowed).ok_or_else(invalid);
         match name {
             "interval" => health.interval = duration()?,
             "timeout" => health.timeout = duration()?,
             "start-period" => health.start_period = duration()?,
             "start-interval" => health.start_interval = duration()?,
-            "retries" => health.retries = value.parse().map_err(|_| invalid())?,
+            "retries" => {
+                health.retries = value.parse().ok().filter(|n| *n >= 0).ok_or_else(invalid)?
+            }
             _ => return Err(invalid()),
         }
     }

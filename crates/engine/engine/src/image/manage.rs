@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 use tokio::sync::RwLockWriteGuard;
 
 use super::file::{Image, ImageFile};
-use super::reference::{Reference, full_name, repository};
+use super::reference::Reference;
+use super::reference_filter::ReferenceFilter;
 use super::remove::{User, deleted};
 use crate::engine::Engine;
 use crate::error::blocking;
-use crate::filter::{instant, labels_allowed, until};
 
 const SWEEP_RETRY: Duration = Duration::from_millis(250);
 
@@ -32,16 +32,15 @@ impl Engine {
             "until",
         ])?;
         let mut limits = self.created_of(filters.get("before"))?;
-        for text in filters.get("until") {
-            limits.push(instant(text)?);
-        }
+        limits.extend(filters.earliest_until(disk::time_zone)?);
         let before = limits.into_iter().min();
         let since = self.created_of(filters.get("since"))?.into_iter().max();
         let mut users = BTreeMap::<String, i64>::new();
         for user in self.image_users() {
             *users.entry(user.image).or_default() += 1;
         }
-        let dangling = flag(filters, "dangling")?;
+        let dangling = filters.boolean("dangling")?;
+        let references = ReferenceFilter::new(filters.get("reference"))?;
         let images = &self.inner.images;
         let parents = images.parents();
         let mut rows = Vec::new();
@@ -56,11 +55,11 @@ impl Engine {
             let keep = before.is_none_or(|limit| created < limit)
                 && since.is_none_or(|limit| created > limit)
                 && dangling.is_none_or(|want| names.is_empty() == want)
-                && filters.labels_match("label", &labels)
-                && labels_allowed(filters, &labels);
-            if !filters.get("reference").is_empty() {
-                names.retain(|name| filters.any("reference", |want| matches(want, name)));
-                if names.is_empty() {
+                && filters.selects_labels(&labels);
+            let digests = images.digests(&image.id);
+            if let Some(references) = &references {
+                names.retain(|name| references.matches(name));
+                if names.is_empty() && !digests.iter().any(|name| references.matches(name)) {
                     continue;
                 }
             }
@@ -71,7 +70,7 @@ impl Engine {
                     id: image.id.clone(),
                     labels: Some(labels).filter(|labels| !labels.is_empty()),
                     parent_id: images.parent(&file),
-                    repo_digests: Some(images.digests(&image.id)),
+                    repo_digests: Some(digests),
                     repo_tags: Some(names),
                     shared_size: -1,
                     size: images.size(&file),
@@ -221,8 +220,8 @@ impl Engine {
     ) -> Result<(Vec<image::DeleteItem>, u64)> {
         filters.validate(&["dangling", "label", "label!", "until"])?;
         self.check_data_root()?;
-        let all = flag(filters, "dangling")? == Some(false);
-        let until = until(filters)?;
+        let all = filters.boolean("dangling")? == Some(false);
+        let until = filters.until(disk::time_zone)?;
         let images = &self.inner.images;
         let mut items = Vec::new();
         let mut sizes = BTreeMap::new();
@@ -247,9 +246,8 @@ impl Engine {
             let labels = labels(&file);
             let tags = images.references(&image.id);
             let wanted = (all || tags.is_empty())
-                && until.is_none_or(|limit| created(&file).as_second() < limit)
-                && filters.labels_match("label", &labels)
-                && labels_allowed(filters, &labels);
+                && until.is_none_or(|limit| created(&file) < limit)
+                && filters.selects_labels(&labels);
             if !wanted || images.other_user_of(&image.id).is_some() {
                 continue;
             }
@@ -381,60 +379,5 @@ fn created(file: &ImageFile) -> jiff::Timestamp {
 }
 
 fn time(time: Option<&Time>) -> jiff::Timestamp {
-    time.and_then(|time| time.as_str().parse().ok())
-        .unwrap_or_default()
-}
-
-pub(crate) fn flag(filters: &Filters, key: &str) -> Result<Option<bool>> {
-    match filters.get(key) {
-        [] => Ok(None),
-        [value] if value == "true" || value == "1" => Ok(Some(true)),
-        [value] if value == "false" || value == "0" => Ok(Some(false)),
-        values => Err(Error::invalid(format!("invalid filter '{key}={values:?}'"))),
-    }
-}
-
-/// Whether a `reference` filter matches the whole name or the repository alone.
-fn matches(pattern: &str, name: &str) -> bool {
-    // Only a pattern that names Docker Hub sees full names: `*/*/*` must not select `busybox`.
-    let name = match pattern.starts_with("docker.io/") {
-        true => full_name(name),
-        false => name.to_owned(),
-    };
-    let repository = repository(&name);
-    glob(pattern.as_bytes(), name.as_bytes()) || glob(pattern.as_bytes(), repository.as_bytes())
-}
-
-/// Matches shell patterns. `*` and `?` do not match a slash.
-fn glob(pattern: &[u8], text: &[u8]) -> bool {
-    match (pattern.first(), text.first()) {
-        (None, None) => true,
-        (Some(b'*'), _) => {
-            glob(&pattern[1..], text)
-                || text.first().is_some_and(|c| *c != b'/') && glob(pattern, &text[1..])
-        }
-        (Some(b'?'), Some(c)) if *c != b'/' => glob(&pattern[1..], &text[1..]),
-        (Some(p), Some(c)) if p == c => glob(&pattern[1..], &text[1..]),
-        _ => false,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::matches;
-
-    #[test]
-    fn the_reference_filter_matches_short_and_full_names() {
-        for (pattern, name, expected) in [
-            ("app", "app:1", true),
-            ("docker.io/library/app", "app:1", true),
-            ("docker.io/library/app:*", "app:1", true),
-            ("docker.io/library/app:2", "app:1", false),
-            ("docker.io/me/app", "me/app:1", true),
-            ("docker.io/*/app", "example.test/app:1", false),
-            ("*/*/*", "app:1", false),
-        ] {
-            assert_eq!(matches(pattern, name), expected, "{pattern} {name}");
-        }
-    }
+    time.map_or_default(Time::timestamp)
 }

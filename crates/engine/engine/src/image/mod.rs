@@ -11,6 +11,7 @@ pub(crate) mod pin;
 pub(crate) mod pull;
 pub(crate) mod push;
 pub(crate) mod reference;
+pub(crate) mod reference_filter;
 mod remote;
 mod remove;
 pub(crate) mod report;

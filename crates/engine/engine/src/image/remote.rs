@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use super::file::ImageFile;
 use super::load::JSON_LIMIT;
-use super::manage::flag;
 use super::reference::{Reference, canonical, is_registry};
 use crate::engine::Engine;
 use crate::error::Doing;
@@ -31,8 +30,8 @@ impl Engine {
         auth: &str,
     ) -> Result<Vec<Found>> {
         filters.validate(&["is-automated", "is-official", "stars"])?;
-        let official = flag(filters, "is-official")?;
-        let automated = flag(filters, "is-automated")?;
+        let official = filters.boolean("is-official")?;
+        let automated = filters.boolean("is-automated")?;
         let invalid = |stars: &String| Error::invalid(format!("invalid filter 'stars={stars}'"));
         let stars = filters.get("stars").iter();
         let stars = stars.map(|stars| stars.parse::<i64>().map_err(|_| invalid(stars)));

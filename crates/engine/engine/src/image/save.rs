@@ -63,7 +63,7 @@ pub(crate) fn write(images: &Images, selected: &[Selected], out: &mut impl Write
             }
         }
         let mut config = header(image.file.len() as u64);
-        let created = file.created.as_ref().map(crate::filter::seconds);
+        let created = file.created.as_ref().map(|t| t.timestamp().as_second());
         config.set_mtime(created.and_then(|time| time.try_into().ok()).unwrap_or(0));
         tar.append_data(&mut config, blob_path(&image.id), image.file.as_bytes())
             .doing("write the archive")?;

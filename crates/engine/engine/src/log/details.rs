@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use encodings::percent;
+use engine_types::syntax::regexps;
 use engine_types::{Error, Result};
 use gotmpl::{MissingKey, Template, Value, tmap};
-use regex::Regex;
 
 use crate::log::options::Options;
 use crate::model::record::Record;
@@ -191,7 +191,7 @@ fn select(
 ) -> Result<BTreeMap<String, String>> {
     let listed: Vec<&str> = options.text(option).split(',').collect();
     let regex = options.parse(&format!("{option}-regex"), |text| {
-        Regex::new(text).map_err(|error| Error::invalid(format!("{option}-regex: {error}")))
+        regexps(&[text]).map_err(|error| error.context(format!("{option}-regex")))
     })?;
     all.retain(|name, _| {
         listed.contains(&name.as_str()) || regex.as_ref().is_some_and(|regex| regex.is_match(name))

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use engine_types::container::LogConfig;
+use engine_types::syntax::parse_bool;
 use engine_types::{Error, Result};
 
 /// A container's log options, by name.
@@ -35,12 +36,9 @@ impl<'a> Options<'a> {
     }
 
     pub fn bool(&self, name: &str) -> Result<Option<bool>> {
-        self.parse(name, |text| match text {
-            "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-            "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-            _ => Err(Error::invalid(format!(
-                "invalid value for option {name}: {text}"
-            ))),
+        self.parse(name, |text| {
+            let invalid = || Error::invalid(format!("invalid value for option {name}: {text}"));
+            parse_bool(text).ok_or_else(invalid)
         })
     }
 }

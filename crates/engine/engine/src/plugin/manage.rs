@@ -11,7 +11,6 @@ use super::host::{Installed, Supervisor, kinds};
 use super::settings;
 use crate::engine::Engine;
 use crate::error::blocking;
-use crate::image::manage::flag;
 
 /// Kinds of plugins that Docker calls, and this engine does not.
 const UNSUPPORTED: [&str; 5] = [
@@ -30,7 +29,7 @@ impl Engine {
 
     pub fn plugins(&self, filters: &Filters) -> Result<Vec<Plugin>> {
         filters.validate(&["capability", "enabled"])?;
-        let enabled = flag(filters, "enabled")?;
+        let enabled = filters.boolean("enabled")?;
         let all = self.inner.plugins.all().into_iter();
         let mut all = Vec::from_iter(all.map(|installed| installed.record().plugin));
         all.retain(|plugin| {

@@ -3,6 +3,9 @@
 use engine_types::{Error, Result};
 use rustix::process::Signal;
 
+const RTMIN: i32 = 34;
+const RTMAX: i32 = 64;
+
 const NAMES: &[(&str, i32)] = &[
     ("HUP", 1),
     ("INT", 2),
@@ -38,8 +41,8 @@ const NAMES: &[(&str, i32)] = &[
     ("POLL", 29),
     ("PWR", 30),
     ("SYS", 31),
-    ("RTMIN", 34),
-    ("RTMAX", 64),
+    ("RTMIN", RTMIN),
+    ("RTMAX", RTMAX),
 ];
 
 pub(crate) const KILL: i32 = 9;
@@ -57,18 +60,18 @@ pub(crate) fn parse(text: &str) -> Result<i32> {
     }
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
-    let (base, offset) = match name.split_once(['+', '-']) {
-        Some((base @ ("RTMIN" | "RTMAX"), offset)) => {
-            let offset: i32 = offset.parse().map_err(|_| invalid())?;
-            (base, if base == "RTMAX" { -offset } else { offset })
-        }
-        _ => (name, 0),
+    let offset = |prefix: &str| -> Option<i32> {
+        let digits = name.strip_prefix(prefix)?;
+        digits
+            .parse()
+            .ok()
+            .filter(|n| (1..=30).contains(n) && !digits.starts_with('+'))
     };
-    NAMES
-        .iter()
-        .find(|(known, _)| *known == base)
-        .map(|(_, number)| number + offset)
-        .filter(|number| (1..=64).contains(number))
+    let named = NAMES.iter().find(|(known, _)| *known == name);
+    named
+        .map(|(_, number)| *number)
+        .or_else(|| Some(RTMIN + offset("RTMIN+")?))
+        .or_else(|| Some(RTMAX - offset("RTMAX-")?))
         .ok_or_else(invalid)
 }
 
@@ -103,6 +106,9 @@ mod tests {
             ("65", None),
             ("NOPE", None),
             ("RTMIN+99", None),
+            ("RTMIN-3", None),
+            ("RTMAX+1", None),
+            ("RTMIN+-25", None),
         ] {
             assert_eq!(parse(text).ok(), expected, "{text}");
         }

@@ -146,7 +146,8 @@ pub(crate) fn parse_rule(text: &str) -> Result<Value> {
     let (major, minor) = numbers.split_once(':').ok_or_else(invalid)?;
     let number = |text: &str| match text {
         "*" => Ok(-1),
-        text => text.parse::<i64>().map_err(|_| invalid()),
+        // The runtime would take a negative number for `*`.
+        text => text.parse::<u32>().map(i64::from).map_err(|_| invalid()),
     };
     if access.is_empty() || !access.chars().all(|c| "rwm".contains(c)) {
         return Err(invalid());

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use engine_types::container::HostConfig;
+use engine_types::syntax::parse_bool;
 
 use super::capabilities;
 use crate::config::Defaults;
@@ -80,7 +81,9 @@ pub(crate) fn security_flag(host: &HostConfig, name: &str) -> Option<bool> {
             .strip_prefix(['=', ':'])
             .or(Some("true"))
     });
-    values.next_back().map(|value| value != "false")
+    values
+        .next_back()
+        .map(|value| parse_bool(value) != Some(false))
 }
 
 pub(crate) fn no_new_privileges(host: &HostConfig, defaults: &Defaults) -> bool {

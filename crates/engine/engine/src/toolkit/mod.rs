@@ -7,7 +7,7 @@
 //! | a network and a cgroup like a container's | [`Sandbox`] |
 //! | a container's capabilities, seccomp filter and AppArmor profile | [`Restrictions`] |
 //! | file trees that may be hostile | [`files`] |
-//! | Docker's syntax of names, times and variables | [`syntax`] |
+//! | Docker's syntax of names and variables | [`syntax`] |
 
 pub mod files;
 mod image_exchange;
@@ -26,8 +26,6 @@ pub use crate::image::transfer::progress;
 
 /// Parsers that the engine's own commands use too.
 pub mod syntax {
-    pub use crate::duration::parse as parse_duration;
-    pub use crate::filter::until;
     pub use crate::image::reference::{Reference, canonical};
-    pub use crate::image::variables::{EXPANSION_LIMIT, expand};
+    pub use crate::image::variables::{EXPANSION_LIMIT, expand, split_words};
 }

@@ -11,7 +11,6 @@ use crate::engine::{Engine, Inner};
 use crate::error::{blocking, wait};
 use crate::files::directory::has_entries;
 use crate::files::tree;
-use crate::filter::{labels_allowed, name_matches};
 use crate::model::mount::ContainerMount;
 
 impl Inner {
@@ -91,11 +90,12 @@ impl Engine {
     /// The volumes, with a warning for each plugin whose volumes are missing.
     pub async fn volumes(&self, filters: &Filters) -> Result<ListResponse> {
         filters.validate(&["dangling", "driver", "label", "name"])?;
-        let dangling = flag(filters, "dangling")?;
+        let dangling = filters.boolean("dangling")?;
+        let names = filters.patterns("name")?;
         let volumes = self.inner.volumes.clone();
         let (all, warnings) = blocking(move || volumes.all()).await?;
         let kept = all.into_iter().filter(|volume| {
-            filters.any("name", |want| name_matches(want, &volume.name))
+            names.accept(&volume.name)
                 && filters.any("driver", |want| {
                     self.inner.volumes.full_name(want) == volume.driver
                 })
@@ -151,7 +151,7 @@ impl Engine {
     pub async fn volume_prune(&self, filters: &Filters) -> Result<PruneReport> {
         filters.validate(&["all", "label", "label!"])?;
         self.check_data_root()?;
-        let all = flag(filters, "all")?.unwrap_or(false);
+        let all = filters.boolean("all")?.unwrap_or(false);
         let (inner, filters) = (self.inner.clone(), filters.clone());
         let report = blocking(move || {
             let mut report = PruneReport::default();
@@ -166,8 +166,7 @@ impl Engine {
                 let wanted = volume.options.is_none()
                     && inner.volumes.exists(&volume.name)
                     && (all || labels.contains_key(ANONYMOUS))
-                    && filters.labels_match("label", &labels)
-                    && labels_allowed(&filters, &labels)
+                    && filters.selects_labels(&labels)
                     && inner.volume_users(&volume.name).is_empty();
                 if !wanted {
                     continue;
@@ -191,18 +190,5 @@ impl Engine {
         let events = &self.inner.events;
         events.publish("volume", "prune", "", attributes, "local");
         Ok(report)
-    }
-}
-
-/// A filter that is true or false.
-fn flag(filters: &Filters, key: &str) -> Result<Option<bool>> {
-    match filters.get(key) {
-        [] => Ok(None),
-        [one] if matches!(one.as_str(), "1" | "true") => Ok(Some(true)),
-        [one] if matches!(one.as_str(), "0" | "false") => Ok(Some(false)),
-        other => Err(Error::invalid(format!(
-            "invalid filter '{key}=[{}]'",
-            other.join(" ")
-        ))),
     }
 }

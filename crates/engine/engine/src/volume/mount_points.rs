@@ -12,7 +12,7 @@ use crate::model::record::Record;
 use crate::volume::bind_disks::{check_source, create_source};
 use crate::volume::dockers_paths::redirect;
 use crate::volume::mount_request::{
-    Options, bind_mount, destination, image_mount, subpath, tmpfs, tmpfs_mount,
+    Options, bind_mount, bind_source, destination, image_mount, subpath, tmpfs, tmpfs_mount,
 };
 use crate::volume::store::{LOCAL, Volumes};
 
@@ -134,7 +134,10 @@ impl Volumes {
             mounted.copy_up &= options.copy;
             return Ok(mounted);
         }
-        let source = redirect(source, self.data_root())?;
+        if !options.copy {
+            return Err(why("field VolumeOptions must not be specified".to_owned()));
+        }
+        let source = redirect(&bind_source(source), self.data_root())?;
         let host_path = Path::new(&source);
         if !host_path.exists() {
             create_source(host_path)?;
@@ -165,7 +168,7 @@ impl Volumes {
         match mount.r#type.as_str() {
             "bind" => {
                 let mut mount = mount.clone();
-                mount.source = redirect(&mount.source, self.data_root())?;
+                mount.source = redirect(&bind_source(&mount.source), self.data_root())?;
                 bind_mount(&mount, target, &invalid)
             }
             "volume" => self.volume_mount(user, mount, &target, &invalid),

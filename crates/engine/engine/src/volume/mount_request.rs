@@ -30,7 +30,7 @@ impl<'a> Options<'a> {
                 "rw" | "ro" => "access",
                 "nocopy" => "copy",
                 "z" | "Z" => "label",
-                "cached" | "delegated" | "consistent" | "default" => "consistency",
+                "cached" | "delegated" | "consistent" => "consistency",
                 _ if PROPAGATIONS.contains(&option) => "propagation",
                 _ => return None,
             };
@@ -162,6 +162,9 @@ pub fn tmpfs_mount(
     }
     let options = mount.tmpfs_options.clone().unwrap_or_default();
     let mut list = Vec::new();
+    if options.size_bytes < 0 {
+        return Err(invalid("field SizeBytes must not be negative".to_owned()));
+    }
     if options.size_bytes > 0 {
         list.push(format!("size={}", options.size_bytes));
     }
@@ -181,7 +184,11 @@ pub fn tmpfs_mount(
 }
 
 pub fn tmpfs(target: String, options: Vec<String>) -> ContainerMount {
-    let rw = !options.iter().any(|option| option == "ro");
+    // The last one counts.
+    let access = options
+        .iter()
+        .rfind(|option| *option == "ro" || *option == "rw");
+    let rw = access.is_none_or(|access| access == "rw");
     ContainerMount {
         point: MountPoint {
             r#type: "tmpfs".to_owned(),
@@ -191,9 +198,17 @@ pub fn tmpfs(target: String, options: Vec<String>) -> ContainerMount {
         },
         options: options
             .into_iter()
-            .filter(|option| option != "ro" && option != "rw")
+            .filter(|option| !matches!(option.as_str(), "ro" | "rw" | "defaults"))
             .collect(),
         ..ContainerMount::default()
+    }
+}
+
+/// Normalises a path on the host as Docker does: `link/..` is the link's own directory, not that of its target.
+pub(super) fn bind_source(source: &str) -> String {
+    match clean(Path::new(source)) {
+        Some(path) if source.starts_with('/') => format!("/{}", path.display()),
+        _ => source.to_owned(),
     }
 }
 

@@ -13,10 +13,10 @@ use crate::sandbox;
 
 impl Controller {
     pub async fn list(&self, filters: &Filters) -> Result<Vec<Inspect>> {
-        filter::validate(filters)?;
+        let filter = filter::ListFilter::new(filters)?;
         let mut networks = inspect::visible_networks(&self.0).await?;
         let state = self.0.state();
-        networks.retain(|n| filter::matches(filters, n, state.is_in_use(&n.id)));
+        networks.retain(|n| filter.matches(n, state.is_in_use(&n.id)));
         Ok(networks)
     }
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use engine_types::network::{CreateOptions, IPAM};
+use engine_types::syntax::parse_bool;
 use engine_types::{Error, Result, Time};
 
-use super::filter::parse_bool;
 use crate::model::option::{ENABLE_IPV4, ENABLE_IPV6};
 use crate::model::{Network, Scope};
 use crate::state::State;

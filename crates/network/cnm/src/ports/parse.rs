@@ -119,8 +119,8 @@ fn host_ports(text: &str) -> Result<Option<(u16, u16)>> {
         _ => part.parse::<u16>().map_err(bad),
     };
     Ok(match (number(first)?, number(last)?) {
-        (0, _) => None,
-        (first, last) if first <= last => Some((first, last)),
+        (0, 0) => None,
+        (first @ 1.., last) if first <= last => Some((first, last)),
         _ => return Err(Error::invalid(format!("invalid hostPort: {text}"))),
     })
 }
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(host_ports("0").unwrap(), None);
         assert_eq!(host_ports("80").unwrap(), Some((80, 80)));
         assert_eq!(host_ports("80-90").unwrap(), Some((80, 90)));
-        for bad in ["90-80", "x", "70000", "1-x"] {
+        for bad in ["90-80", "0-90", "-90", "x", "70000", "1-x"] {
             assert!(host_ports(bad).is_err(), "{bad}");
         }
         for bad in ["0/tcp", "80/icmp", "x", "65536/udp"] {

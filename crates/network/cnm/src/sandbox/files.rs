@@ -53,13 +53,11 @@ fn hosts(state: &State, sandbox: &Sandbox) -> String {
     let ipv6 = !spec.ipv6_disabled;
     let mut text = [LOCALHOST, if ipv6 { LOCALHOST_V6 } else { "" }].concat();
     for entry in &spec.extra_hosts {
-        let Some((name, ip)) = entry.split_once([':', '=']) else {
+        // An earlier release may have stored an invalid entry.
+        let Ok((name, ip)) = engine_types::syntax::parse_extra_host(entry) else {
             continue;
         };
-        let ips = match ip {
-            "host-gateway" => host_gateway(state),
-            _ => ip.trim_matches(['[', ']']).parse().into_iter().collect(),
-        };
+        let ips = ip.map_or_else(|| host_gateway(state), |ip| vec![ip]);
         for ip in ips.into_iter().filter(|ip: &IpAddr| ipv6 || ip.is_ipv4()) {
             let _ = writeln!(text, "{ip}\t{name}");
         }

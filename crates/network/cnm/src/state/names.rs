@@ -67,7 +67,7 @@ impl State {
         let mut addresses = endpoint.ips().filter(|ip| ip.is_ipv4() || can_answer(ip));
         let prefers_healthy = |network: &Network| {
             let value = network.option(PREFER_HEALTHY);
-            matches!(value, Some("1" | "t" | "T" | "true" | "TRUE" | "True"))
+            value.and_then(engine_types::syntax::parse_bool) == Some(true)
         };
         let mut aliases = others.to_vec();
         if sandbox.spec.is_unready && self.network(&endpoint.network).is_ok_and(prefers_healthy) {

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use engine_types::syntax::parse_duration;
 use engine_types::{Error, Result, id};
 use rmp::encode as msgpack;
 
-use crate::duration;
 use crate::error::Doing;
 use crate::log::details::Details;
 use crate::log::forward::address::{split_scheme, with_port};
@@ -45,7 +45,7 @@ pub(crate) fn driver(options: Options<'_>) -> Result<Driver> {
     let address = address(text).map_err(invalid)?;
     let time = |name: &'static str| {
         options.parse(name, |text| {
-            let nanos = duration::parse(text).and_then(|nanos| u64::try_from(nanos).ok());
+            let nanos = parse_duration(text).and_then(|nanos| u64::try_from(nanos).ok());
             let time = nanos.map(Duration::from_nanos);
             time.ok_or_else(|| Error::invalid(format!("invalid value for {name}: {text}")))
         })
