@@ -21,6 +21,7 @@ pub struct Host {
     pub addr: Ipv4Addr,
     lab: String,
     other_socket: Option<PathBuf>,
+    variables: Vec<(String, String)>,
 }
 
 impl Host {
@@ -30,6 +31,7 @@ impl Host {
             addr,
             lab: lab.into(),
             other_socket: None,
+            variables: Vec::new(),
         }
     }
 
@@ -50,6 +52,13 @@ impl Host {
             other_socket: Some(socket),
             ..self.clone()
         }
+    }
+
+    /// Returns a handle whose commands and daemons get this environment variable.
+    #[must_use]
+    pub fn with_variable(mut self, name: &str, value: &str) -> Self {
+        self.variables.push((name.into(), value.into()));
+        self
     }
 
     /// The socket that the host's clients talk to.
@@ -85,7 +94,8 @@ impl Host {
             .arg(program)
             .env("DOCKER_HOST", format!("unix://{}", self.socket().display()))
             .env("DOCKER_CONFIG", self.dir().join("cli"))
-            .env(MARK, self.mark());
+            .env(MARK, self.mark())
+            .envs(self.variables.clone());
         command
     }
 

@@ -17,6 +17,7 @@ mod daemon_configuration;
 mod error_messages;
 mod events;
 mod exec_attach_logs;
+mod grammars;
 mod host_firewalls;
 mod host_programs;
 mod hosted_registries;
