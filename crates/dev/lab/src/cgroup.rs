@@ -13,8 +13,10 @@ pub(crate) fn of_lab(lab: &str) -> String {
 /// Where the lab's parent exists, in every controller of version 1 and in version 2.
 pub(crate) fn existing(lab: &str) -> Vec<PathBuf> {
     let mut hierarchies = mounts::all();
-    hierarchies.retain(|mount| matches!(mount.fstype.as_str(), "cgroup" | "cgroup2"));
-    let parents = hierarchies.iter().map(|mount| mount.at.join(of_lab(lab)));
+    hierarchies.retain(|mount| matches!(mount.file_system.as_str(), "cgroup" | "cgroup2"));
+    let parents = hierarchies
+        .iter()
+        .map(|mount| mount.point.join(of_lab(lab)));
     parents.filter(|parent| parent.is_dir()).collect()
 }
 

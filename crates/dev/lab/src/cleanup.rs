@@ -35,7 +35,9 @@ pub fn leftovers(lab: &str) -> Vec<String> {
     let of_lab = Scope::lab(lab);
     let processes = of_lab.processes().map(|p| format!("process {}", p.pid));
     let mounts = mounts::below(&dir(lab));
-    let mounts = mounts.iter().map(|m| format!("mount {}", m.at.display()));
+    let mounts = mounts
+        .iter()
+        .map(|m| format!("mount {}", m.point.display()));
     let cgroups = cgroup::existing(lab);
     let cgroups = cgroups.iter().map(|c| format!("cgroup {}", c.display()));
     let files = dir(lab)
@@ -70,8 +72,8 @@ pub(crate) fn remove_tree(dir: &Path) -> Result<()> {
 
 pub(crate) fn unmount_below(dir: &Path) {
     for mount in mounts::below(dir).iter().rev() {
-        if let Err(error) = unmount(&mount.at, UnmountFlags::DETACH) {
-            tracing::warn!(at = %mount.at.display(), %error, "cannot unmount");
+        if let Err(error) = unmount(&mount.point, UnmountFlags::DETACH) {
+            tracing::warn!(at = %mount.point.display(), %error, "cannot unmount");
         }
     }
 }
@@ -94,8 +96,8 @@ impl Scope {
         let mounted = mounts::below(namespaces);
         let mut namespaces: BTreeMap<_, _> = mounted
             .into_iter()
-            .filter(|mount| mount.fstype == "nsfs")
-            .map(|mount| (mount.root, mount.at))
+            .filter(|mount| mount.file_system == "nsfs")
+            .map(|mount| (mount.root.display().to_string(), mount.point))
             .collect();
         // Never the machine's own, whatever somebody has mounted there.
         for own in [1, std::process::id()] {

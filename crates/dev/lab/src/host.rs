@@ -153,7 +153,7 @@ impl Host {
             bail!("{}: the cgroups are still in use", self.name);
         }
         let exec_root = self.dir().join("exec");
-        let has_run = mounts::all().iter().any(|mount| mount.at == exec_root);
+        let has_run = mounts::all().iter().any(|mount| mount.point == exec_root);
         cleanup::unmount_below(&self.dir());
         if let Some(copy) = copy {
             self.boot_from(copy?)?;

@@ -37,11 +37,13 @@ impl Machine {
             .filter_map(|link| Some(link.ok()?.path()))
             .filter(|link| link.join("device").exists())
             .filter_map(|card| Some(read_to_string(card.join("address")).ok()?.trim().into()));
-        let mounts = read_to_string(root.join("proc/self/mountinfo")).unwrap_or_default();
+        let mounts = disk::mounts(root.join("proc/self")).unwrap_or_default();
         Self {
             // In a container without systemd, the file comes with the image.
             system: id("etc/machine-id").filter(|_| root.join("run/systemd/system").exists()),
-            is_transient: mounts.contains(" /etc/machine-id "),
+            is_transient: mounts
+                .iter()
+                .any(|mount| mount.point == Path::new("/etc/machine-id")),
             firmware: id("sys/class/dmi/id/product_uuid").map(sorted),
             cards: cards.collect(),
         }
@@ -103,7 +105,7 @@ mod tests {
 
         let mount = (
             "proc/self/mountinfo",
-            "9 1 0:5 /machine-id /etc/machine-id ro",
+            "9 1 0:5 /machine-id /etc/machine-id ro - tmpfs tmpfs ro",
         );
         assert!(!machine(&[SYSTEM, mount]).is_other_than(&machine(&[mount])));
         assert!(!machine(&[]).is_other_than(&Machine::default()));

@@ -19,6 +19,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::address::Address;
 use crate::discovery::PluginSpec;
@@ -221,7 +222,7 @@ impl Client {
             .handshake(TokioIo::new(stream))
             .await
             .map_err(|e| interrupted(&e))?;
-        let connection = AbortOnDrop(tokio::spawn(connection));
+        let connection = AbortOnDropHandle::new(tokio::spawn(connection));
         let request = Request::post(format!("/{method}"))
             .header(HOST, "plugin")
             .header(ACCEPT, MIME)
@@ -272,14 +273,6 @@ impl Client {
                 }
             }
         })
-    }
-}
-
-struct AbortOnDrop<T>(tokio::task::JoinHandle<T>);
-
-impl<T> Drop for AbortOnDrop<T> {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }
 

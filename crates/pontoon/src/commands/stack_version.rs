@@ -3,8 +3,6 @@
 //! `docker stack deploy` refuses files whose versions differ, and takes a missing version for its
 //! newest. So no line fits all files, and the daemon is never told which version was deployed.
 
-use std::fs::read_to_string;
-
 use anyhow::{Context as _, Result, ensure};
 
 const UNKNOWN: &str =
@@ -12,7 +10,7 @@ const UNKNOWN: &str =
 
 /// Returns the line that fits the file at `path`, or else the file that is named like the stack.
 pub fn version_line(path: Option<&String>, stack: Option<&String>) -> Result<String> {
-    let read = |path: &str| parse(&read_to_string(path)?);
+    let read = |path: &str| parse(&disk::read_text(path)?);
     if let Some(path) = path {
         return read(path).with_context(|| format!("cannot read the version of {path}"));
     }
@@ -24,7 +22,7 @@ pub fn version_line(path: Option<&String>, stack: Option<&String>) -> Result<Str
 
 /// Returns the line with the version, or nothing if the file has no version.
 fn parse(text: &str) -> Result<String> {
-    let mut text = text.trim_start_matches('\u{feff}').to_owned();
+    let mut text = text.to_owned();
     // JSON with one key on each line reads like YAML.
     if let Ok(json) = serde_json::from_str::<serde_json::Value>(&text) {
         text = format!("{json:#}");
@@ -61,7 +59,7 @@ mod tests {
     #[test]
     fn only_the_version_at_the_top_level_is_copied() {
         for text in [
-            "\u{feff}version: '3.3'\r\nservices:",
+            "version: '3.3'\r\nservices:",
             "services:\rversion:\u{a0}3.3\r",
             "---\n# version: 2\n  x-a:\n    version: 1\n  \"version\" : \"3.3\" # old",
             r#"{"services": {}, "version": "3.3"}"#,

@@ -43,5 +43,5 @@ pub use retrying::{Change, RetryingDatabase};
 pub use room::{check_room, is_unwritable};
 pub use root::{check_root, pin_folder, pin_root};
 pub use table::Table;
-pub use text::{parse_json, read_text};
+pub use text::{decode_text, parse_json, read_text};
 pub use time_zone::time_zone;

@@ -36,10 +36,9 @@ pub(super) fn read_context(dir: &Path, context: Chunks, dockerfile: &str) -> Res
     }
 }
 
-/// Reads a file without the byte order mark that editors on Windows write.
 fn read_text(root: &Root, name: &str) -> Result<String> {
-    let text = root
-        .read_text(name, DOCKERFILE_LIMIT)
+    let bytes = root
+        .read(name, DOCKERFILE_LIMIT)
         .map_err(|error| Error::invalid(format!("failed to read {name}: {error}")))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    Ok(disk::decode_text(&bytes))
 }

@@ -12,10 +12,12 @@ const LIMIT: u64 = 10 << 20;
 /// Resolves `--user` and `--group-add` in a file tree.
 pub(crate) fn resolve_user(root: &Root, text: &str, groups: &[String]) -> Result<User> {
     let passwd = root
-        .read_text("/etc/passwd", LIMIT)
+        .read("/etc/passwd", LIMIT)
+        .map(String::from_utf8_lossy_owned)
         .doing("read the image's passwd file")?;
     let group = root
-        .read_text("/etc/group", LIMIT)
+        .read("/etc/group", LIMIT)
+        .map(String::from_utf8_lossy_owned)
         .doing("read the image's group file")?;
     user::resolve(text, &passwd, &group, groups)
 }

@@ -88,10 +88,10 @@ impl Root {
         self.node(path)?.content()
     }
 
-    /// Reads the text of a regular file, which may have `limit` bytes. Empty if it is missing.
-    pub fn read_text(&self, path: &str, limit: u64) -> io::Result<String> {
+    /// Reads a regular file, which may have `limit` bytes. Empty if it is missing.
+    pub fn read(&self, path: &str, limit: u64) -> io::Result<Vec<u8>> {
         let mut file = match self.open_file(Path::new(path)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(String::new()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             other => other?,
         };
         let size = file.limit();
@@ -102,7 +102,7 @@ impl Root {
         }
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
+        Ok(bytes)
     }
 
     /// Opens the folder of `path`. With `create`, missing folders are created (mode 0755).
@@ -215,9 +215,9 @@ mod tests {
         let root = Root::open(&dir.path().join("root")).unwrap();
         std::os::unix::fs::symlink("/etc/passwd", dir.path().join("root/absolute")).unwrap();
         std::os::unix::fs::symlink("../../../../passwd", dir.path().join("root/up")).unwrap();
-        assert_eq!(root.read_text("/absolute", 100).unwrap(), "inside");
-        assert_eq!(root.read_text("up", 100).unwrap(), "");
-        assert_eq!(root.read_text("../passwd", 100).unwrap(), "");
+        assert_eq!(root.read("/absolute", 100).unwrap(), b"inside");
+        assert_eq!(root.read("up", 100).unwrap(), b"");
+        assert_eq!(root.read("../passwd", 100).unwrap(), b"");
         std::os::unix::fs::symlink("/etc/gone", dir.path().join("root/dangling")).unwrap();
         std::os::unix::fs::symlink("loop", dir.path().join("root/loop")).unwrap();
         for (path, resolved) in [
@@ -249,8 +249,8 @@ mod tests {
             assert_eq!(error.to_string(), "not a regular file");
         }
         std::fs::write(dir.path().join("text"), "12345").unwrap();
-        assert_eq!(root.read_text("text", 5).unwrap(), "12345");
-        let error = root.read_text("text", 4).unwrap_err();
+        assert_eq!(root.read("text", 5).unwrap(), b"12345");
+        let error = root.read("text", 4).unwrap_err();
         assert!(error.to_string().contains("the limit is 4"), "{error}");
     }
 

@@ -168,7 +168,8 @@ impl<'a> Archive<'a> {
     fn text(&self, path: &str) -> Result<String> {
         let text = self
             .root
-            .read_text(path, JSON_LIMIT)
+            .read(path, JSON_LIMIT)
+            .map(String::from_utf8_lossy_owned)
             .map_err(|error| Error::invalid(format!("invalid archive: {path}: {error}")))?;
         if text.is_empty() {
             return Err(Error::invalid(format!(

@@ -332,14 +332,15 @@ fn build(temporary: &TempFolder, archive: Chunks) -> Result<PluginRecord> {
     unpack::unpack(stream, &root, unpack::Options::plain())
         .map_err(|error| unpack::failed(what, &error))?;
 
-    let text = root.read_text("config.json", CONFIG_LIMIT.into());
-    let text = text.map_err(|error| unpack::failed("read config.json", &error))?;
+    let bytes = root.read("config.json", CONFIG_LIMIT.into());
+    let bytes = bytes.map_err(|error| unpack::failed("read config.json", &error))?;
+    let text = disk::decode_text(&bytes);
     if text.is_empty() {
         return Err(Error::invalid(
             "config not found: the plugin's folder needs a config.json",
         ));
     }
-    let mut config = parse_config(text.trim_start_matches('\u{feff}').as_bytes())?;
+    let mut config = parse_config(text.as_bytes())?;
     let rootfs = context.join("rootfs");
     if !rootfs.symlink_metadata().is_ok_and(|file| file.is_dir()) {
         return Err(Error::invalid(

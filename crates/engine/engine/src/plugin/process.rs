@@ -247,12 +247,11 @@ fn share(folder: &Path) -> std::io::Result<()> {
 /// Unmounts the FUSE file systems whose server has ended with the plugin. They would keep it from mounting those volumes again.
 fn detach_dead_fuse_mounts(folder: &Path) -> std::io::Result<()> {
     let folder = folder.canonicalize()?;
-    let table = std::fs::read("/proc/self/mounts")?;
-    let table = String::from_utf8_lossy(&table);
-    for path in disk::mount_points()? {
+    for mount in disk::mounts("/proc/self")? {
+        let path = mount.point;
         // Other file systems are not asked, because their server may hang.
-        let entry = format!(" {} fuse", path.to_string_lossy().replace(' ', "\\040"));
-        let is_own_fuse = path.starts_with(&folder) && path != folder && table.contains(&entry);
+        let is_own_fuse =
+            path.starts_with(&folder) && path != folder && mount.file_system.starts_with("fuse");
         if is_own_fuse && rustix::fs::statfs(&path).err() == Some(Errno::NOTCONN) {
             overlay::unmount(&path)?;
         }

@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 
+use disk::Mount;
 use netstate::{Instruction, attach_device_filter};
 use serde::Deserialize;
 use serde_json::Value;
@@ -124,7 +125,7 @@ fn mounted_by_hooks(spec: &Value, process: &str) -> io::Result<Vec<Rule>> {
     if !has_hook("prestart") && !has_hook("createRuntime") {
         return Ok(Vec::new());
     }
-    let number_of = |path: &str| {
+    let number_of = |path: &Path| {
         let file = std::fs::metadata(path).ok()?;
         file.file_type().is_char_device().then(|| file.rdev())
     };
@@ -135,19 +136,16 @@ fn mounted_by_hooks(spec: &Value, process: &str) -> io::Result<Vec<Rule>> {
         if let Some(source) = mount["source"].as_str()
             && source.starts_with('/')
         {
-            bound_devices.extend(number_of(source));
+            bound_devices.extend(number_of(Path::new(source)));
             bound_folders.extend(mount["destination"].as_str());
         }
     }
-    let table = std::fs::read(format!("{process}/mountinfo"))?;
+    let root = Path::new(process).join("root");
     let mut rules = Vec::new();
-    for line in String::from_utf8_lossy(&table).lines() {
-        if let Some(path) = line.split(' ').nth(4)
-            && path.starts_with("/dev/")
-            && !bound_folders
-                .iter()
-                .any(|folder| Path::new(path).starts_with(folder))
-            && let Some(number) = number_of(&format!("{process}/root{path}"))
+    for Mount { point, .. } in disk::mounts(process)? {
+        if let Ok(name) = point.strip_prefix("/dev")
+            && !bound_folders.iter().any(|folder| point.starts_with(folder))
+            && let Some(number) = number_of(&root.join("dev").join(name))
             && !bound_devices.contains(&number)
         {
             let major = libc::major(number) as i32;

@@ -73,8 +73,8 @@ impl Machine<'_> {
 /// Translates a profile. `None` if it filters nothing.
 pub(super) fn translate(text: &str, machine: &Machine<'_>) -> Result<Option<Value>> {
     let invalid = |text: &str| Error::invalid(format!("invalid seccomp profile: {text}"));
-    let text = text.trim_start_matches('\u{feff}');
-    let value = disk::parse_json(text).map_err(|error| invalid(&error.to_string()))?;
+    let text = disk::decode_text(text.as_bytes());
+    let value = disk::parse_json(&text).map_err(|error| invalid(&error.to_string()))?;
     // Docker also runs without a filter if it knows none of the keys. Here that is an error.
     if value == json!({}) {
         return Ok(None);
