@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use engine_types::system::Event;
 use engine_types::{Error, Filters, Result};
 use futures_util::{Stream, StreamExt, stream};
+use image_name::Reference;
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 
 /// Filters that select objects of this kind by the beginning of an id or name.
@@ -131,15 +132,9 @@ fn concerns_image(event: &Event, want: &str) -> bool {
         "image"
     };
     let name = event.actor.attributes.get(attribute);
-    let matches = |reference: &String| reference == want || without_tag(reference) == want;
+    let matches =
+        |reference: &String| reference == want || Reference::split(reference).repository == want;
     matches(&event.actor.id) || name.is_some_and(matches)
-}
-
-fn without_tag(reference: &str) -> &str {
-    match reference.rsplit_once(':') {
-        Some((name, tag)) if !tag.contains('/') => name,
-        _ => reference,
-    }
 }
 
 #[cfg(test)]

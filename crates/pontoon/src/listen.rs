@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 use tokio::net::{TcpListener, UnixListener};
 
@@ -22,7 +22,7 @@ pub enum Listener {
 }
 
 /// Completes the value of a `--host` flag with dockerd's defaults for scheme and address, and with this port.
-pub fn complete(host: &str, default_port: &str) -> Result<String> {
+pub fn complete(host: &str, default_port: u16) -> Result<String> {
     let host = host.trim();
     let (scheme, address) = match host.split_once("://") {
         Some(parts) => parts,
@@ -36,15 +36,12 @@ pub fn complete(host: &str, default_port: &str) -> Result<String> {
             bail!("invalid bind address ({host}): should not contain a path element")
         }
         "tcp" => {
-            let (name, port) = match address.rsplit_once(':') {
-                // In [::1], the last colon is not followed by a port.
-                Some((name, port)) if !port.ends_with(']') => (name, port),
-                _ => (address, default_port),
-            };
+            let (name, port) = host_port::split_optional(address)
+                .map_err(|error| anyhow!("invalid bind address ({host}): {error}"))?;
             let name = if name.is_empty() { "127.0.0.1" } else { name };
-            match port.parse::<u16>() {
-                Ok(port) if port > 0 => Ok(format!("tcp://{name}:{port}")),
-                _ => bail!("invalid bind address ({host}): invalid port: {port}"),
+            match port.unwrap_or(default_port) {
+                0 => bail!("invalid bind address ({host}): invalid port: 0"),
+                port => Ok(format!("tcp://{}", host_port::join(name, port))),
             }
         }
         other => bail!("invalid bind address ({host}): unsupported proto '{other}'"),
@@ -258,15 +255,16 @@ mod tests {
             ("tcp://[::1]", "tcp://[::1]:2375"),
             ("[::]:99", "tcp://[::]:99"),
         ] {
-            assert_eq!(complete(given, "2375").unwrap(), full, "{given}");
+            assert_eq!(complete(given, 2375).unwrap(), full, "{given}");
         }
         for wrong in [
             "npipe:////./pipe/x",
             "/var/run/docker.sock",
             "tcp://1.2.3.4:0",
             "tcp://1.2.3.4:x",
+            "tcp://::1",
         ] {
-            let error = complete(wrong, "2375").unwrap_err().to_string();
+            let error = complete(wrong, 2375).unwrap_err().to_string();
             assert!(
                 error.starts_with(&format!("invalid bind address ({wrong})")),
                 "{error}"

@@ -9,6 +9,7 @@ use std::{
 
 use engine::{StdStream, fuzzing};
 use engine_types::Filters;
+use image_name::{Reference, canonical};
 use sha2::{Digest, Sha256};
 
 /// Maximum size of a decompressed layer in these tests.
@@ -160,7 +161,10 @@ pub fn load(data: &[u8]) {
     for (layers, names) in found.into_iter().flatten() {
         assert!(layers.iter().all(|(_, there)| *there), "a layer is missing");
         for name in names {
-            assert_eq!(fuzzing::reference(&name).expect("its own name").0, name);
+            assert_eq!(
+                Reference::parse(&name).expect("its own name").tagged(),
+                name
+            );
         }
     }
 }
@@ -185,17 +189,18 @@ pub fn log(data: &[u8]) {
 
 /// An image reference.
 pub fn reference(data: &[u8]) {
-    let Ok(text) = std::str::from_utf8(data) else {
+    let text = &*String::from_utf8_lossy(data);
+    let parts = Reference::split(text);
+    let Ok(reference) = Reference::parse(text) else {
         return;
     };
-    let Ok((name, digest)) = fuzzing::reference(text) else {
-        return;
-    };
-    assert!(name.len() <= text.len() + "docker.io/:latest".len());
-    assert!(digest.is_none_or(|digest| digest.len() == 71));
+    assert_eq!(reference, parts);
+    assert_eq!(canonical(&reference.to_string()), canonical(text));
     assert_eq!(
-        fuzzing::reference(&name).expect("its own name"),
-        (name, None),
+        Reference::parse(&reference.name())
+            .expect("its own name")
+            .name(),
+        reference.name(),
         "a normalized name must stay the same"
     );
 }

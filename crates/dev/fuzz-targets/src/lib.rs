@@ -19,6 +19,7 @@ pub mod peer_gossip;
 pub mod plugin;
 pub mod registry;
 pub mod subnet;
+pub mod support;
 pub mod swarm;
 pub mod swarm_wire;
 pub mod trust;

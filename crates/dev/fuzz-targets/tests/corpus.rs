@@ -58,6 +58,8 @@ targets! {
     plugin_specification => plugin::specification,
     registry_answer => registry::answer,
     subnet_leases => subnet::leases,
+    support_host_port => support::host_port,
+    support_template => support::template,
     swarm_certificate => swarm::certificate,
     swarm_csr => swarm::csr,
     swarm_docker_log => swarm::docker_log,

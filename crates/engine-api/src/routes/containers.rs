@@ -7,7 +7,7 @@ use engine_types::container::{Config, ContainerUpdate, CreateRequest, InspectRes
 use engine_types::{Error, Result, id};
 use serde_json::json;
 
-use super::images::reference;
+use super::images::optional_name;
 use crate::backend::Api;
 use crate::body::{self, Json};
 use crate::params::Params;
@@ -187,10 +187,7 @@ async fn changes(State(api): State<Api>, Path(id): Path<String>) -> Reply {
 async fn commit(State(api): State<Api>, params: Params, request: Request) -> Reply {
     let config: Option<Config> = body::read_json(request).await?;
     let options = CommitOptions {
-        reference: match params.text("repo") {
-            "" => String::new(),
-            name => reference(name, params.text("tag")),
-        },
+        reference: optional_name(&params)?,
         author: params.text("author").to_owned(),
         comment: params.text("comment").to_owned(),
         changes: params.all("changes").map(Into::into).collect(),

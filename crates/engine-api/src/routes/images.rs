@@ -5,6 +5,7 @@ use axum::extract::{Extension, Path, Request, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use engine_types::Error;
+use image_name::Reference;
 use serde_json::json;
 
 use crate::backend::Api;
@@ -111,12 +112,13 @@ async fn post_by_name(
 ) -> Reply {
     match path.rsplit_once('/') {
         Some((name, "tag")) => {
-            let new = reference(params.text("repo"), params.text("tag"));
+            let new = new_name(&params)?;
             api.backend.engine.image_tag(name, &new).await?;
             Ok(StatusCode::CREATED.into_response())
         }
         Some((name, "push")) => {
-            let reference = reference(name, params.text("tag"));
+            let reference = Reference::parse(name)?.with_tag(params.text("tag"))?;
+            let reference = reference.to_string();
             let engine = &api.backend.engine;
             engine.image_check_platform(&reference, params.text("platform"))?;
             let lines = engine
@@ -145,7 +147,11 @@ async fn create(
 ) -> Reply {
     let engine = &api.backend.engine;
     if let Some(image) = params.optional("fromImage") {
-        let reference = reference(image, params.text("tag"));
+        // Old clients end a name without a tag with a colon.
+        let reference = Reference::parse(image.trim_suffix(':'))?;
+        let reference = reference
+            .with_tag_or_digest(params.text("tag"))?
+            .to_string();
         let lines = engine
             .image_pull(&reference, params.text("platform"), registry_auth(&headers))
             .await?;
@@ -154,7 +160,7 @@ async fn create(
     match params.text("fromSrc") {
         "-" => {
             let chunks = body::chunks(request.into_body());
-            let reference = reference(params.text("repo"), params.text("tag"));
+            let reference = optional_name(&params)?;
             let changes: Vec<String> = params.all("changes").map(Into::into).collect();
             let message = params.text("message");
             let lines = engine.image_import(chunks, &reference, message, &changes, params.text("platform")).await?;
@@ -221,17 +227,20 @@ async fn distribution(
     ok(&found.or_else(|error| backend.cluster.describe_build(name, is_cli).ok_or(error))?)
 }
 
-/// Joins name and tag. `tag` may be a digest, or empty. It replaces a tag or digest in the name.
-pub fn reference(name: &str, tag: &str) -> String {
-    let repository = name.split('@').next().unwrap_or_default();
-    let repository = match repository.rsplit_once(':') {
-        Some((repository, tag)) if !tag.contains('/') => repository,
-        _ => repository,
-    };
-    match tag {
-        "" => name.to_owned(),
-        digest if digest.contains(':') => format!("{repository}@{digest}"),
-        tag => format!("{repository}:{tag}"),
+/// Joins the parameters `repo` and `tag` of a request that gives an image a name.
+fn new_name(params: &Params) -> Result<String, Error> {
+    let reference = Reference::parse(params.text("repo"))?;
+    if reference.digest.is_some() {
+        return Err(Error::invalid("cannot import digest reference"));
+    }
+    Ok(reference.with_tag(params.text("tag"))?.tagged())
+}
+
+/// Is like [`new_name`] for a request that may leave the image without a name.
+pub fn optional_name(params: &Params) -> Result<String, Error> {
+    match params.text("repo") {
+        "" => Ok(String::new()),
+        _ => new_name(params),
     }
 }
 
@@ -261,18 +270,4 @@ async fn prune(State(api): State<Api>, params: Params) -> Reply {
         .await?;
     let deleted = Some(deleted).filter(|deleted| !deleted.is_empty());
     ok(&json!({"ImagesDeleted": deleted, "SpaceReclaimed": reclaimed}))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::reference;
-
-    #[test]
-    fn joins_name_and_tag_or_digest() {
-        assert_eq!(reference("busybox", ""), "busybox");
-        assert_eq!(reference("busybox", "1.36"), "busybox:1.36");
-        assert_eq!(reference("busybox", "sha256:ab"), "busybox@sha256:ab");
-        assert_eq!(reference("host:5/a:1", "2"), "host:5/a:2");
-        assert_eq!(reference("host:5/a", "2"), "host:5/a:2");
-    }
 }

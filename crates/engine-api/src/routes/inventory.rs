@@ -166,7 +166,7 @@ async fn image_names(engine: &Engine) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for image in engine.images(false, &Filters::default()).await? {
         for tag in image.repo_tags.into_iter().flatten() {
-            names.extend(tag.rsplit_once(':').map(|(name, _)| name.to_owned()));
+            names.push(image_name::repository(&tag).to_owned());
             names.push(tag);
         }
         names.push(engine_types::id::short(&image.id).to_owned());

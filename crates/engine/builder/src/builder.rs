@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use buildkit::Daemon;
-use engine::toolkit::syntax::Reference;
 use engine::toolkit::{files, progress};
 use engine::{Chunks, Engine, Progress};
 use engine_types::{Error, Filters, Result};
+use image_name::Reference;
 use serde_json::Value;
 
 use crate::buildkit::{Supervisor, request};

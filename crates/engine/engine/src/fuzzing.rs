@@ -4,13 +4,13 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use engine_types::{Filters, Result};
+use image_name::Reference;
 
 use crate::archive::{compression, tar_split, unpack};
 use crate::files::root::Root;
 use crate::image::file::ImageFile;
 use crate::image::layers::Layers;
 use crate::image::load;
-use crate::image::reference::Reference;
 use crate::image::reference_filter::ReferenceFilter;
 use crate::image::variables::{EXPANSION_LIMIT, expand};
 use crate::log::line;
@@ -73,12 +73,6 @@ pub fn log_record(line: &[u8]) -> Option<(&str, StdStream, bool, &[u8])> {
     let line = line::parse(line)?;
     let _ = line.timestamp();
     Some((line.time, line.stream, line.complete, line.text))
-}
-
-/// Parses an image's name into `repository:tag` and digest.
-pub fn reference(text: &str) -> Result<(String, Option<String>)> {
-    let reference = Reference::parse(text)?;
-    Ok((reference.tagged(), reference.digest))
 }
 
 /// Reads the filters that have a grammar of their own, and the values of `expand` as words of a Dockerfile.

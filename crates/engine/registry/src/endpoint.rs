@@ -128,11 +128,8 @@ impl Settings {
             return vec![Trust::Name];
         }
         // With port 0, the client takes that of the scheme.
-        let name = match host.rsplit_once(':') {
-            Some((name, port)) if port.parse::<u16>().is_ok() => name,
-            _ => host,
-        };
-        let addresses = tokio::net::lookup_host(format!("{name}:0")).await;
+        let name = host_port::split_optional(host).map_or(host, |(name, _)| name);
+        let addresses = tokio::net::lookup_host((name, 0)).await;
         self.trusts_for(addresses.into_iter().flatten())
     }
 

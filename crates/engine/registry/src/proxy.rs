@@ -71,11 +71,12 @@ fn is_direct(no_proxy: &str, url: &Url) -> bool {
         if let Ok(network) = entry.parse::<IpNet>() {
             return ip.is_some_and(|ip| network.contains(&ip));
         }
-        let name = match entry.rsplit_once(':').filter(|_| address(entry).is_none()) {
-            Some((name, wanted)) if wanted.parse().ok() == port => name,
-            Some(_) => return false,
-            None => entry,
+        let Ok((name, wanted)) = host_port::split_typed(entry) else {
+            return false;
         };
+        if wanted.is_some() && wanted != port {
+            return false;
+        }
         if ip.is_some() {
             return address(name) == ip;
         }

@@ -215,6 +215,11 @@ struct Tags {
     tags: Vec<String>,
 }
 
+/// Tells a manifest's tag from its digest, which may have any algorithm.
+fn is_tag(reference: &str) -> bool {
+    !reference.contains(':')
+}
+
 impl Repository {
     /// Asks for the digest of a manifest with HEAD, which rate limits do not count. `None` if the registry does not say.
     pub async fn digest(&self, reference: &str) -> Option<String> {
@@ -224,11 +229,16 @@ impl Repository {
         let answer = self.http.send_once(request, None).await.ok()?;
         let digest = answer.headers().get("docker-content-digest")?;
         let digest = digest.to_str().ok().filter(|digest| is_digest(digest))?;
-        (!is_digest(reference) || reference == digest).then(|| digest.to_owned())
+        (is_tag(reference) || reference == digest).then(|| digest.to_owned())
     }
 
     /// Gets the manifest of a tag or digest, and checks the digest.
     pub async fn manifest(&self, reference: &str) -> Result<Fetched> {
+        if !is_tag(reference) && !is_digest(reference) {
+            return Err(Error::Fatal(format!(
+                "cannot verify {reference}: only sha256 digests are supported"
+            )));
+        }
         let path = format!("/v2/{}/manifests/{reference}", self.path);
         let request = self.http.at(Method::GET, &path)?.header(ACCEPT, ACCEPTED);
         let answer = self.http.send(request).await?;

@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use engine_types::id::short;
+use image_name::Reference;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
@@ -300,12 +301,9 @@ impl Inventory {
 
     /// Finds a plugin by its id, or by a driver's name, which may lack `latest` and Docker Hub's prefix.
     pub fn plugin(&self, name_or_id: &str) -> Option<&Plugin> {
-        let name = name_or_id.strip_prefix("docker.io/").unwrap_or(name_or_id);
-        let name = name.strip_prefix("library/").unwrap_or(name);
-        self.plugins.iter().find(|plugin| {
-            let untagged = plugin.name.strip_suffix(":latest");
-            plugin.id == name || plugin.name == name || untagged == Some(name)
-        })
+        let name = Reference::split(name_or_id).name();
+        let mut all = self.plugins.iter();
+        all.find(|plugin| plugin.id == name_or_id || Reference::split(&plugin.name).name() == name)
     }
 
     pub fn container(&self, name_or_id: &str) -> Option<&Container> {

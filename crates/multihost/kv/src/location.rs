@@ -49,26 +49,17 @@ impl FromStr for Location {
             .find(|(name, ..)| *name == scheme)
             .ok_or_else(|| refuse("this kind of store is not known"))?;
         let (servers, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        let servers: Vec<_> = servers
-            .split(',')
-            .map(|s| with_port(s.trim(), port))
-            .collect();
-        if servers.iter().any(|server| server.starts_with(':')) {
-            return Err(refuse("a host is missing"));
-        }
+        let with_port = |server: &str| match host_port::split_optional(server.trim()) {
+            Ok(("", _)) => Err(refuse("a host is missing")),
+            Ok((host, given)) => Ok(host_port::join(host, given.unwrap_or(port))),
+            Err(error) => Err(Error::Refused(error.to_string())),
+        };
+        let servers = servers.split(',').map(with_port).collect::<Result<_>>()?;
         Ok(Self {
             kind,
             servers,
             prefix: prefix.trim_matches('/').to_owned(),
         })
-    }
-}
-
-fn with_port(server: &str, port: u16) -> String {
-    let after_brackets = server.rsplit(']').next().unwrap_or_default();
-    match after_brackets.contains(':') {
-        true => server.to_owned(),
-        false => format!("{server}:{port}"),
     }
 }
 
@@ -100,7 +91,14 @@ mod tests {
         check("etcd://a:1,b/x/y/", "etcd://a:1,b:2379/x/y");
         check("zk://a", "zk://a:2181");
         check("etcd://[::1],[::2]:4", "etcd://[::1]:2379,[::2]:4");
-        for wrong in ["a:1", "file:///x", "etcd://", "etcd://a,,b"] {
+        for wrong in [
+            "a:1",
+            "file:///x",
+            "etcd://",
+            "etcd://a,,b",
+            "zk://a:x",
+            "zk://::1",
+        ] {
             assert!(wrong.parse::<Location>().is_err(), "{wrong}");
         }
     }

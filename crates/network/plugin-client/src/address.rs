@@ -23,13 +23,8 @@ impl Address {
             _ => return Err(invalid()),
         };
         let authority = rest.split('/').next().unwrap_or_default();
-        let (host, port) = match authority.rsplit_once(':') {
-            Some((host, port)) if !port.ends_with(']') => {
-                (host, port.parse().map_err(|_| invalid())?)
-            }
-            _ => (authority, if tls { 443 } else { 80 }),
-        };
-        let host = host.trim_start_matches('[').trim_end_matches(']');
+        let (host, port) = host_port::split_optional(authority).map_err(|_| invalid())?;
+        let port = port.unwrap_or(if tls { 443 } else { 80 });
         let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':');
         match !host.is_empty() && host.chars().all(is_valid) {
             true => Ok(Self::Tcp {
@@ -48,10 +43,7 @@ impl Display for Address {
             Self::Unix(path) => write!(f, "unix://{}", path.display()),
             Self::Tcp { host, port, tls } => {
                 let scheme = if *tls { "https" } else { "tcp" };
-                match host.contains(':') {
-                    true => write!(f, "{scheme}://[{host}]:{port}"),
-                    false => write!(f, "{scheme}://{host}:{port}"),
-                }
+                write!(f, "{scheme}://{}", host_port::join(host, *port))
             }
         }
     }

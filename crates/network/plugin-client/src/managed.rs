@@ -3,6 +3,8 @@
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+use image_name::Reference;
+
 /// A job that a plugin can do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -84,11 +86,7 @@ impl Files {
 impl Managed {
     /// Whether a user means this plugin by `name`: by its id, or by its name with or without `latest` and Docker Hub's prefix.
     pub fn is_called(&self, name: &str) -> bool {
-        let short = name.strip_prefix("docker.io/").unwrap_or(name);
-        let short = short.strip_prefix("library/").unwrap_or(short);
-        let untagged = self.name.strip_suffix(":latest");
-        let is_name = |name: &str| name == self.name || Some(name) == untagged;
-        name == self.id || is_name(name) || is_name(short)
+        name == self.id || name == self.name || Reference::split(name).name() == self.name
     }
 }
 

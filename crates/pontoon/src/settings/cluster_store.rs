@@ -21,7 +21,7 @@ pub struct ClusterStore {
 impl ClusterStore {
     /// The interface that `--cluster-advertise` names.
     pub fn interface(&self) -> Option<&str> {
-        let (name, _) = self.advertise_text.rsplit_once(':')?;
+        let (name, _) = host_port::split(&self.advertise_text).ok()?;
         self.advertise_text
             .parse::<SocketAddr>()
             .is_err()
@@ -80,8 +80,7 @@ fn parse_advertise(text: &str) -> Result<SocketAddr> {
         return Ok(address);
     }
     let invalid = || format!("invalid --cluster-advertise configuration: {text}");
-    let (name, port) = text.rsplit_once(':').with_context(invalid)?;
-    let port: u16 = port.parse().with_context(invalid)?;
+    let (name, port) = host_port::split(text).with_context(invalid)?;
     let interfaces = if_addrs::get_if_addrs()?;
     let mut addresses = interfaces.iter().filter(|i| i.name == name).map(|i| i.ip());
     let address = addresses

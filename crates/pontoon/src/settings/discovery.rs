@@ -1,6 +1,6 @@
 //! `--swarm-discovery` and `--swarm-master`, beside the `--cluster-` settings that the first Swarm's hosts had.
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use swarm_node::discovery::Discovery;
 
 use super::options::Options;
@@ -26,10 +26,9 @@ pub fn discovery(options: &Options) -> Result<Option<Discovery>> {
     let mut advertise = String::new();
     if let Some(given) = options.non_empty("cluster-advertise") {
         // Its port is that of the Engine API, which managers do not use.
-        let Some((host, _)) = given.rsplit_once(':') else {
-            bail!("invalid --cluster-advertise configuration: {given} has no port");
-        };
-        advertise = host.trim_matches(['[', ']']).to_owned();
+        let (host, _) =
+            host_port::split(&given).context("invalid --cluster-advertise configuration")?;
+        advertise = host.to_owned();
     }
     Ok(Some(Discovery {
         location,

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 
 use super::options::Options;
 
@@ -20,7 +20,7 @@ pub fn read(options: &Options) -> Result<Option<Mesh>> {
         .map(str::trim)
         .filter(|host| !host.is_empty())
         .map(with_port)
-        .collect();
+        .collect::<Result<_>>()?;
     match (hosts.is_empty(), options.non_empty("mesh-password-file")) {
         (true, None) => Ok(None),
         (true, Some(_)) => bail!(
@@ -40,14 +40,9 @@ pub fn read(options: &Options) -> Result<Option<Mesh>> {
 }
 
 /// Adds the port if the host has none. IPv6 addresses with a port are in brackets.
-fn with_port(host: &str) -> String {
-    let port = mesh::PORT;
-    let is_v6 = host.parse::<std::net::Ipv6Addr>().is_ok();
-    match host.rsplit_once(':') {
-        _ if is_v6 => format!("[{host}]:{port}"),
-        Some((_, last)) if last.parse::<u16>().is_ok() => host.to_owned(),
-        _ => format!("{host}:{port}"),
-    }
+fn with_port(text: &str) -> Result<String> {
+    let (host, port) = host_port::split_typed(text).context("invalid --mesh")?;
+    Ok(host_port::join(host, port.unwrap_or(mesh::PORT)))
 }
 
 #[cfg(test)]

@@ -371,7 +371,7 @@ fn hosts(options: &Options) -> Result<Vec<String>> {
         // dockerd's defaults.
         hosts.push(if has_tls { "tcp://localhost" } else { "" }.into());
     }
-    let port = if has_tls { "2376" } else { "2375" };
+    let port = if has_tls { 2376 } else { 2375 };
     let hosts = hosts.iter().map(|host| listen::complete(host, port));
     let unique: BTreeSet<String> = hosts.collect::<Result<_>>()?;
     Ok(unique.into_iter().collect())
@@ -393,7 +393,7 @@ fn swarm_endpoints(options: &Options) -> Result<Vec<String>> {
             bail!("--swarm-endpoint {given} needs --tlsverify: its clients are root on all nodes");
         }
         // The port of Docker's first Swarm.
-        let endpoint = listen::complete(&given, "3376")?;
+        let endpoint = listen::complete(&given, 3376)?;
         if hosts
             .iter()
             .chain(&endpoints)
@@ -408,12 +408,9 @@ fn swarm_endpoints(options: &Options) -> Result<Vec<String>> {
 
 /// As in Go, a port alone means all addresses.
 fn metrics_address(text: String) -> Result<String> {
-    match text
-        .rsplit_once(':')
-        .map(|(host, port)| (host, port.parse::<u16>()))
-    {
-        Some(("", Ok(port))) => Ok(format!("0.0.0.0:{port}")),
-        Some((_, Ok(_))) => Ok(text),
+    match host_port::split(&text) {
+        Ok(("", port)) => Ok(format!("0.0.0.0:{port}")),
+        Ok((host, port)) => Ok(host_port::join(host, port)),
         _ => bail!("invalid --metrics-addr \"{text}\": want host:port"),
     }
 }

@@ -147,3 +147,22 @@ fn platforms_filters_and_unused_tags() {
     }
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn containers_and_services_take_the_same_image_names() {
+    let lab = TestLab::swarm(&[1]);
+    let [h1] = lab.hosts();
+    for name in ["[fd00::5]:5000/app:1", "Registry/app:1"] {
+        h1.ok(&format!(
+            "docker tag busybox '{name}' && docker run --rm --pull never --network none '{name}' true && \
+             docker service rm $(docker service create -d --no-resolve-image --replicas 0 '{name}')"
+        ));
+    }
+    // Joined as text, these parameters would name an image of the registry `app:5000`.
+    let answer = h1.json(&format!(
+        "curl -s --unix-socket {} -X POST 'http://d/images/busybox/tag?repo=app&tag=5000/other'",
+        h1.socket().display()
+    ));
+    assert_eq!(answer["message"], "invalid tag format");
+    lab.assert_clean();
+}

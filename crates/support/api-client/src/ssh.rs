@@ -45,13 +45,12 @@ pub(crate) fn connect(host: &str) -> io::Result<Join<UnixStream, UnixStream>> {
 }
 
 /// ssh takes a port only in a URL, and there no IPv6 address.
-fn split_port(host: &str) -> (String, Option<&str>) {
-    let host = host.trim_start_matches("ssh://").trim_end_matches('/');
-    let (destination, port) = match host.rsplit_once(':') {
-        Some((rest, port)) if rest.ends_with(']') || !rest.contains(':') => (rest, Some(port)),
-        _ => (host, None),
-    };
-    (destination.replace(['[', ']'], ""), port)
+fn split_port(text: &str) -> (String, Option<u16>) {
+    let text = text.trim_prefix("ssh://").trim_end_matches('/');
+    let (user, address) = text.split_at(text.rfind('@').map_or(0, |at| at + 1));
+    // ssh reports an invalid host itself.
+    let (host, port) = host_port::split_typed(address).unwrap_or((address, None));
+    (format!("{user}{host}"), port)
 }
 
 #[cfg(test)]
@@ -60,10 +59,10 @@ mod tests {
     fn a_port_is_told_from_an_ipv6_address() {
         for (host, destination, port) in [
             ("ssh://a/", "a", None),
-            ("u@a:22", "u@a", Some("22")),
+            ("u@a:22", "u@a", Some(22)),
             ("u@fd00::1", "u@fd00::1", None),
             ("ssh://u@[fd00::1]", "u@fd00::1", None),
-            ("[fd00::1]:22", "fd00::1", Some("22")),
+            ("[fd00::1]:22", "fd00::1", Some(22)),
         ] {
             assert_eq!(super::split_port(host), (destination.into(), port));
         }

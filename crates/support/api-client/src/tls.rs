@@ -34,9 +34,7 @@ pub(crate) async fn handshake(
     let has_own = certificate.exists() || key.exists();
     let config = trust::client(&servers, has_own.then_some((&certificate, &key)));
     let connector = TlsConnector::from(Arc::new(config.map_err(anyhow::Error::msg)?));
-    let name = address.rsplit_once(':').map_or(address, |(name, _)| name);
-    let stream = connector
-        .connect(name.replace(['[', ']'], "").try_into()?, tcp)
-        .await;
+    let (name, _) = host_port::split(address)?;
+    let stream = connector.connect(name.to_owned().try_into()?, tcp).await;
     stream.with_context(|| format!("the TLS handshake with {address} failed"))
 }

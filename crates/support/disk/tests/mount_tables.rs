@@ -16,14 +16,16 @@ fn fields_are_found_and_decoded() {
     let table = br"42 27 0:4 net:[4026532177] /run/x rw - nsfs nsfs rw
 43 27 0:5 / /a\040-\040b\134040 rw shared:1 master:2 - fuse.my\040fs  rw
 ";
-    let mount = |root: &str, point: &str, file_system: &str| Mount {
+    let mount = |root: &str, point: &str, file_system: &str, propagates| Mount {
         root: root.into(),
         point: point.into(),
+        is_shared: propagates,
+        is_slave: propagates,
         file_system: file_system.into(),
     };
     let expected = [
-        mount("net:[4026532177]", "/run/x", "nsfs"),
-        mount("/", r"/a - b\040", "fuse.my fs"),
+        mount("net:[4026532177]", "/run/x", "nsfs", false),
+        mount("/", r"/a - b\040", "fuse.my fs", true),
     ];
     assert_eq!(read(table).unwrap(), expected);
 }

@@ -8,6 +8,16 @@ pub fn short(id: &str) -> &str {
     digits.get(..12).unwrap_or(digits)
 }
 
+/// Whether `text` is a whole id: 64 lower-case hex digits.
+pub fn is_id(text: &str) -> bool {
+    text.len() == 64 && is_hex(text)
+}
+
+/// Whether `text` is one or more lower-case hex digits.
+pub fn is_hex(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
+}
+
 /// Draws a new id.
 pub fn random() -> Result<String> {
     draw(|bytes| {

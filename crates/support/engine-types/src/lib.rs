@@ -13,7 +13,7 @@
 //! show them in their normal form, and never an invalid one.
 //!
 //! The crate also has what several crates need in order to read requests and fail as Docker does:
-//! [`Error`], ids and look-up by name ([`id`]), image references ([`mod@reference`]), [`Filters`], small grammars ([`syntax`]), and
+//! [`Error`], ids ([`id`]), look-up by name ([`mod@reference`]), [`Filters`], small grammars ([`syntax`]), and
 //! Go's rules for JSON ([`from_json`]). It does no I/O: what a request does is up to `engine`, `cnm`
 //! and `swarm-node`, and HTTP to `engine-api`.
 

@@ -126,25 +126,12 @@ pub struct Interface {
 
 /// Splits `10.0.0.1`, `10.0.0.1:2377`, `eth0`, `eth0:2377`, `[fe80::1]:2377` or `:2377` into host and port.
 pub fn split_port(text: &str, default_port: u16) -> Result<(&str, u16)> {
-    let bad = || {
+    let (host, port) = host_port::split_typed(text).map_err(|_| {
         Error::invalid(format!(
             "invalid address \"{text}\": must be an IP address or interface name with an optional port"
         ))
-    };
-    if let Some(rest) = text.strip_prefix('[') {
-        let (host, port) = rest.split_once(']').ok_or_else(bad)?;
-        return match port.strip_prefix(':') {
-            Some(port) => Ok((host, port.parse().map_err(|_| bad())?)),
-            None if port.is_empty() => Ok((host, default_port)),
-            None => Err(bad()),
-        };
-    }
-    match text.rsplit_once(':') {
-        // More than one colon: a bare IPv6 address.
-        Some((host, _)) if host.contains(':') => Ok((text, default_port)),
-        Some((host, port)) => Ok((host, port.parse().map_err(|_| bad())?)),
-        None => Ok((text, default_port)),
-    }
+    })?;
+    Ok((host, port.unwrap_or(default_port)))
 }
 
 /// Reads `--listen-addr`: an address or an interface. Empty means all addresses.

@@ -7,9 +7,9 @@ use async_trait::async_trait;
 use buildkit::{Chunks, Image};
 use bytes::Bytes;
 use engine::Engine;
-use engine::toolkit::syntax::Reference;
 use engine::toolkit::{Doing, ImageStore, NamedImage, blocking};
 use engine_types::{Error, Result};
+use image_name::Reference;
 use registry::Platform;
 use tokio::sync::OwnedRwLockReadGuard;
 

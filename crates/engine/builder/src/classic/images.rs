@@ -2,10 +2,10 @@
 
 use std::fs::File;
 
-use engine::toolkit::syntax::{Reference, canonical};
 use engine::toolkit::{Doing, blocking};
 use engine_types::container::HealthConfig;
 use engine_types::{Empty, PortSet, Result};
+use image_name::{Reference, canonical};
 use serde_json::{Value, json};
 
 use super::Build;

@@ -20,11 +20,11 @@ mod output;
 use std::sync::Arc;
 
 use engine::toolkit::files::{self, TempFolder};
-use engine::toolkit::syntax::Reference;
 use engine::toolkit::{Doing, ImageStore, Sandbox, blocking};
 use engine::{Chunks, Engine, Progress, StdStream};
 use engine_types::container::HealthConfig;
 use engine_types::{Error, Result};
+use image_name::Reference;
 use registry::Platform;
 use serde_json::Value;
 use tokio::sync::{RwLock, mpsc};

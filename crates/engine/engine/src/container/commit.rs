@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use engine_types::container::Config;
 use engine_types::{Error, ErrorKind, Result, Time};
+use image_name::Reference;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
@@ -15,7 +16,6 @@ use crate::error::{Doing, blocking};
 use crate::files::diff;
 use crate::image::changes;
 use crate::image::file::{History, ImageFile};
-use crate::image::reference::Reference;
 use crate::state::container::Container;
 
 /// Docker's limit, so that other engines can run the image, too.

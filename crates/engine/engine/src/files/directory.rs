@@ -25,9 +25,7 @@ pub fn remove_dir(path: &Path) {
 pub(crate) fn ids_in(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-    names
-        .filter(|name| crate::image::reference::is_id(name))
-        .collect()
+    names.filter(|name| engine_types::id::is_id(name)).collect()
 }
 
 /// A folder that cannot be read may have some.

@@ -4,14 +4,15 @@ use std::cell::Cell;
 use std::io::Read;
 use std::path::Path;
 
+use engine_types::id::is_id;
 use engine_types::{Error, Result, Time, container};
+use image_name::Reference;
 use registry::Platform;
 use serde::Deserialize;
 
 use super::changes;
 use super::file::{History, ImageFile, RootFs};
 use super::layers::Layers;
-use super::reference::{Reference, is_id};
 use crate::archive::{compression, unpack};
 use crate::error::Doing;
 use crate::files::root::Root;

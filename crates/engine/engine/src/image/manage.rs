@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engine_types::{Error, Filters, Result, Time, container, image};
+use image_name::{Reference, canonical, repository};
 use registry::Platform;
 use serde_json::{Value, json};
 use tokio::sync::RwLockWriteGuard;
 
 use super::file::{Image, ImageFile};
-use super::reference::Reference;
 use super::reference_filter::ReferenceFilter;
 use super::remove::{User, deleted};
 use crate::engine::Engine;

@@ -10,7 +10,6 @@ pub(crate) mod manage;
 pub(crate) mod pin;
 pub(crate) mod pull;
 pub(crate) mod push;
-pub(crate) mod reference;
 pub(crate) mod reference_filter;
 mod remote;
 mod remove;

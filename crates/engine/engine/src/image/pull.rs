@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use engine_types::id::is_id;
 use engine_types::{Error, Result};
 use futures_util::future::try_join_all;
+use image_name::{Reference, canonical};
 use registry::{Credentials, Descriptor, Manifest, Platform, Repository};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -11,7 +13,6 @@ use tokio::sync::mpsc;
 use super::blobs::{self, Blob};
 use super::file::ImageFile;
 use super::load::JSON_LIMIT;
-use super::reference::{Reference, canonical, is_id};
 use super::report::Report;
 use super::transfer::Progress;
 use crate::engine::Engine;
@@ -56,7 +57,7 @@ impl Engine {
     /// Pulls the image of a swarm task, because its tag may have moved. If the pull fails, the task
     /// runs this node's copy. A digest or an id cannot move, so it is pulled only if it is missing.
     pub async fn pull_for_task(&self, name: &str, auth: &str) -> Result<()> {
-        let reference = Reference::parse(name)?;
+        let reference = Reference::split(name);
         let has_copy = || self.inner.images.find(name).is_ok();
         let is_pinned = reference.digest.is_some() || name.starts_with("sha256:") || is_id(name);
         if (is_pinned || prefers_offline()) && has_copy() {

@@ -6,13 +6,13 @@ use std::io::{self, Write};
 use engine_types::{Error, Result};
 use flate2::write::GzEncoder;
 use futures_util::future::try_join_all;
+use image_name::{Reference, canonical};
 use registry::{Access, Credentials, Descriptor, Repository};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
 use super::blobs::{self, Blob};
-use super::reference::{Reference, canonical};
 use super::report::Report;
 use super::transfer::{Progress, progress};
 use crate::archive::chunks::ChunkWriter;

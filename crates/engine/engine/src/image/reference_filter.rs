@@ -5,8 +5,7 @@ use std::str::Chars;
 
 use engine_types::{Error, Result};
 use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
-
-use super::reference::{full_name, repository};
+use image_name::{canonical, repository};
 
 /// Limit for the bytes of all patterns together.
 const MAX_LENGTH: usize = 16 << 10;
@@ -37,7 +36,7 @@ impl ReferenceFilter {
     pub fn matches(&self, name: &str) -> bool {
         let is_in =
             |set: &GlobSet, name: &str| set.is_match(name) || set.is_match(repository(name));
-        is_in(&self.short_names, name) || is_in(&self.full_names, &full_name(name))
+        is_in(&self.short_names, name) || is_in(&self.full_names, &canonical(name))
     }
 }
 

@@ -1,12 +1,12 @@
 //! Questions to registries that change nothing here: `docker login` and `search`, and the digest of a service's image.
 
 use engine_types::{Error, Filters, Result};
+use image_name::{Reference, canonical};
 use registry::{Credentials, Found, Manifest, Platform};
 use serde_json::{Value, json};
 
 use super::file::ImageFile;
 use super::load::JSON_LIMIT;
-use super::reference::{Reference, canonical, is_registry};
 use crate::engine::Engine;
 use crate::error::Doing;
 
@@ -38,7 +38,10 @@ impl Engine {
         let stars = stars.collect::<Result<Vec<_>>>()?.into_iter().max();
         let credentials = Credentials::from_header(auth)?;
         let (registry, term) = match term.split_once('/') {
-            Some((registry, term)) if is_registry(registry) => (registry, term),
+            // Unlike in an image's name, capitals do not make a registry.
+            Some((first, term)) if first.contains(['.', ':']) || first == "localhost" => {
+                (first, term)
+            }
             _ => ("docker.io", term),
         };
         let registries = self.inner.registries();

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use engine_types::id::short;
 use engine_types::image::DeleteItem;
 use engine_types::{Error, Result};
+use image_name::{Reference, repository};
 
 use super::file::Image;
-use super::reference::{Reference, repository};
 use super::store::Images;
 use crate::database::{IMAGES, REFERENCES, Write};
 use crate::error::lock;
@@ -27,8 +27,7 @@ impl Images {
         let image = self.find(name)?;
         let mut names = self.references(&image.id);
         names.extend(self.digests(&image.id));
-        let named = Reference::parse(name).ok().map(|r| r.name());
-        let named = named.filter(|named| names.contains(named));
+        let named = Some(Reference::split(name).name()).filter(|named| names.contains(named));
         let users: Vec<&User> = users.iter().filter(|u| u.image == image.id).collect();
         let untagged = match named {
             Some(named) => {

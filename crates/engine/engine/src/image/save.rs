@@ -5,10 +5,10 @@ use std::io::{self, Write};
 use std::sync::Arc;
 
 use engine_types::{Error, Result};
+use image_name::{Reference, canonical};
 use serde_json::{Value, json};
 
 use super::file::Image;
-use super::reference::{self, Reference};
 use super::store::Images;
 use crate::error::Doing;
 
@@ -22,12 +22,12 @@ pub(crate) struct Selected {
 /// without a tag stands for all its tags.
 pub(crate) fn select(images: &Images, names: &[String]) -> Result<Vec<Selected>> {
     let mut selected: BTreeMap<String, Selected> = BTreeMap::new();
-    let tags = |name: &String| match Reference::parse(name) {
-        Ok(Reference {
+    let tags = |name: &String| match Reference::split(name) {
+        Reference {
             repository,
             tag: None,
             digest: None,
-        }) if !images.tags_of(&repository).is_empty() => images.tags_of(&repository),
+        } if !images.tags_of(&repository).is_empty() => images.tags_of(&repository),
         _ => vec![name.clone()],
     };
     for name in &names.iter().flat_map(tags).collect::<Vec<_>>() {
@@ -38,9 +38,8 @@ pub(crate) fn select(images: &Images, names: &[String]) -> Result<Vec<Selected>>
                 image: image.clone(),
                 names: BTreeSet::new(),
             });
-        if let Ok(reference) = Reference::parse(name)
-            && reference.digest.is_none()
-            && images.references(&image.id).contains(&reference.tagged())
+        let reference = Reference::split(name);
+        if reference.digest.is_none() && images.references(&image.id).contains(&reference.tagged())
         {
             entry.names.insert(reference.tagged());
         }
@@ -79,7 +78,7 @@ pub(crate) fn write(images: &Images, selected: &[Selected], out: &mut impl Write
         for (repository, tag) in names.iter().filter_map(|name| name.rsplit_once(':')) {
             let mut descriptor = descriptor.clone();
             descriptor["annotations"] = json!({
-                "io.containerd.image.name": format!("{}:{tag}", reference::canonical(repository)),
+                "io.containerd.image.name": format!("{}:{tag}", canonical(repository)),
                 "org.opencontainers.image.ref.name": tag,
             });
             index.push(descriptor);

@@ -5,12 +5,13 @@ use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 
+use engine_types::id::{is_hex, is_id};
 use engine_types::{Error, Result, Time};
+use image_name::{Reference, repository};
 use sha2::{Digest, Sha256};
 
 use super::file::{Image, ImageFile};
 use super::layers::Layers;
-use super::reference::{Reference, is_hex, is_id, repository};
 use crate::database::{IMAGES, REFERENCES, Records, Write};
 use crate::error::{Doing, lock};
 
@@ -76,13 +77,19 @@ impl Images {
         if is_id(hex) || (name != hex && is_hex(hex)) {
             return state.by_prefix(hex).ok_or_else(|| no_such_image(name));
         }
-        let reference = Reference::parse(name)?;
-        // A digest is that of a manifest in a registry, or an image's id.
+        // A stored name is found even if it could not be given today.
+        let reference = Reference::split(name);
         let id = state.references.get(&reference.name());
-        let by_name = id
-            .or(reference.digest.as_ref())
-            .and_then(|id| state.images.get(id));
-        if let Some(image) = by_name {
+        if let Some(image) = id.and_then(|id| state.images.get(id)) {
+            return Ok(image.clone());
+        }
+        Reference::parse(name)?;
+        // A digest that no registry has given may be an image's id.
+        if let Some(image) = reference
+            .digest
+            .as_ref()
+            .and_then(|id| state.images.get(id))
+        {
             return Ok(image.clone());
         }
         is_hex(name)
@@ -269,4 +276,26 @@ fn image_row(image: &Image) -> Result<Write> {
 
 pub(super) fn no_such_image(name: &str) -> Error {
     Error::not_found(format!("No such image: {name}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_stored_name_outside_the_grammar_is_found_and_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (records, _) = Records::open(&dir.path().join("engine.redb")).unwrap();
+        let records = Arc::new(records);
+        let images = Images::open(dir.path(), records, Vec::new(), Vec::new()).unwrap();
+        let id = images.add("{}".into()).await.unwrap();
+        let names = ["x".repeat(255), "[::ffff:10.0.0.1]:5000/app".into()];
+        for name in &names {
+            assert!(Reference::parse(name).is_err(), "{name}");
+            images.tag(&id, &Reference::split(name)).await.unwrap();
+            assert_eq!(images.find(name).unwrap().id, id);
+        }
+        images.remove(&names[0], false, &[]).await.unwrap();
+        assert_eq!(images.references(&id), [format!("{}:latest", names[1])]);
+    }
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use engine_types::{Error, Result};
+use image_name::Reference;
 use registry::Platform;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use super::load;
 use super::pin::PinnedLayers;
-use super::reference::Reference;
 use super::save;
 use crate::archive::chunks::{ChunkReader, ChunkWriter, Chunks};
 use crate::engine::Engine;

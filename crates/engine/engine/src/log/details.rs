@@ -1,18 +1,17 @@
 //! Facts about a container that go with its log messages: its tag (`--log-opt tag={{.Name}}`), labels and variables.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use encodings::percent;
+use engine_types::id::short;
 use engine_types::syntax::regexps;
 use engine_types::{Error, Result};
-use gotmpl::{MissingKey, Template, Value, tmap};
+use go_template::{Dialect, Value};
 
 use crate::log::options::Options;
 use crate::model::record::Record;
 
-/// Limits in bytes for a tag's template and for the tag.
-const MAX_TEMPLATE: usize = 1 << 10;
+/// Maximum size of a tag in bytes. It goes with each message.
 const MAX_TAG: usize = 4 << 10;
 
 /// Facts about a container that log drivers send.
@@ -48,7 +47,7 @@ impl Details {
             "" => default_tag,
             template => template,
         };
-        details.tag = details.render(template, record)?;
+        details.tag = details.render(template, record, options)?;
         Ok(details)
     }
 
@@ -70,102 +69,52 @@ impl Details {
     }
 
     /// Executes a tag's template. It sees the fields and methods that Docker gives it.
-    fn render(&self, template: &str, record: &Record) -> Result<String> {
+    fn render(&self, template: &str, record: &Record, options: Options<'_>) -> Result<String> {
         let argv = record.argv();
-        let data = tmap! {
-            "ID" => short(&self.id),
-            "FullID" => self.id,
-            "Name" => self.name,
-            "Command" => self.command,
-            "ImageID" => short(&self.image_id),
-            "ImageFullID" => self.image_id,
-            "ImageName" => self.image,
-            "Hostname" => self.hostname,
-            "DaemonName" => "docker",
-            "ContainerID" => self.id,
-            "ContainerName" => format!("/{}", self.name),
-            "ContainerEntrypoint" => argv.first().cloned().unwrap_or_default(),
-            "ContainerArgs" => argv.get(1..).unwrap_or_default(),
-            "ContainerImageID" => self.image_id,
-            "ContainerImageName" => self.image,
-            "ContainerCreated" => self.created,
-            "ContainerEnv" => record.config.env.clone().unwrap_or_default(),
-            "ContainerLabels" => record.config.labels.clone().unwrap_or_default(),
-        };
-        let invalid = |error: &dyn std::fmt::Display| Error::invalid(format!("log tag: {error}"));
-        if template.len() > MAX_TEMPLATE {
-            let text = format!("the template is longer than {MAX_TEMPLATE} bytes");
-            return Err(invalid(&text));
+        let labels = record.config.labels.iter().flatten();
+        let data = Value::fields([
+            ("ID", short(&self.id).into()),
+            ("FullID", self.id.as_str().into()),
+            ("Name", self.name.as_str().into()),
+            ("Command", self.command.as_str().into()),
+            ("ImageID", short(&self.image_id).into()),
+            ("ImageFullID", self.image_id.as_str().into()),
+            ("ImageName", self.image.as_str().into()),
+            ("Hostname", self.hostname.as_str().into()),
+            ("Config", Value::map(options.all())),
+            ("ContainerID", self.id.as_str().into()),
+            ("ContainerName", format!("/{}", self.name).into()),
+            (
+                "ContainerEntrypoint",
+                argv.first().cloned().unwrap_or_default().into(),
+            ),
+            ("ContainerArgs", Value::list(argv.iter().skip(1))),
+            ("ContainerImageID", self.image_id.as_str().into()),
+            ("ContainerImageName", self.image.as_str().into()),
+            ("ContainerCreated", time(&self.created)),
+            (
+                "ContainerEnv",
+                Value::list(record.config.env.iter().flatten()),
+            ),
+            ("ContainerLabels", Value::map(labels)),
+            ("LogPath", Value::Opaque(None)),
+            ("DaemonName", "docker".into()),
+        ]);
+        let tag = go_template::expand(template, Dialect::LogTag, &data).map_err(Error::invalid)?;
+        if tag.len() > MAX_TAG {
+            return Err(Error::invalid(format!(
+                "the log tag is longer than {MAX_TAG} bytes"
+            )));
         }
-        let template = functions(Template::new("log-tag"))
-            .missing_key(MissingKey::Error)
-            .max_range_iters(1000)
-            .parse(template)
-            .map_err(|error| invalid(&error))?;
-        let mut tag = Tag(String::new());
-        template
-            .execute_fmt(&mut tag, &data)
-            .map_err(|error| invalid(&error))?;
-        Ok(tag.0)
+        Ok(tag)
     }
 }
 
-/// Text that cannot grow without limit.
-struct Tag(String);
-
-impl Write for Tag {
-    fn write_str(&mut self, text: &str) -> std::fmt::Result {
-        if self.0.len() + text.len() > MAX_TAG {
-            return Err(std::fmt::Error);
-        }
-        self.0.push_str(text);
-        Ok(())
-    }
-}
-
-/// Adds the functions that Docker's templates can call.
-fn functions(template: Template) -> Template {
-    let text = |args: &[Value], at: usize| args.get(at).map(Value::to_string).unwrap_or_default();
-    let number = |args: &[Value], at: usize| {
-        let number = args.get(at).and_then(Value::as_int).unwrap_or(0);
-        usize::try_from(number).unwrap_or(0).min(MAX_TAG)
-    };
-    template
-        .func("lower", move |args| Ok(text(args, 0).to_lowercase().into()))
-        .func("upper", move |args| Ok(text(args, 0).to_uppercase().into()))
-        .func("truncate", move |args| {
-            let kept: String = text(args, 0).chars().take(number(args, 1)).collect();
-            Ok(kept.into())
-        })
-        .func("split", move |args| {
-            let (whole, by) = (text(args, 0), text(args, 1));
-            let parts = whole.split(&by).map(Value::from);
-            Ok(parts.collect::<Vec<_>>().into())
-        })
-        .func("join", move |args| {
-            let parts = match args.first() {
-                Some(Value::List(parts)) => parts.iter().map(Value::to_string).collect(),
-                _ => Vec::new(),
-            };
-            Ok(parts.join(&text(args, 1)).into())
-        })
-        // Unlike the built-in one, it returns an empty text for a label that is not set.
-        .func("index", |args| {
-            let (first, keys) = args.split_first().unwrap_or((&Value::Nil, &[]));
-            let found = keys
-                .iter()
-                .try_fold(first.clone(), |value, key| value.index(key))?;
-            Ok(match found {
-                Value::Nil => "".into(),
-                found => found,
-            })
-        })
-}
-
-/// The first twelve digits of an id.
-pub(crate) fn short(id: &str) -> &str {
-    let digits = id.strip_prefix("sha256:").unwrap_or(id);
-    digits.get(..12).unwrap_or(digits)
+/// Converts RFC 3339 text into a time that prints as Go's does.
+fn time(text: &str) -> Value {
+    let time = text.parse::<jiff::Timestamp>().ok();
+    let printed = time.map(|time| time.strftime("%Y-%m-%d %H:%M:%S%.f +0000 UTC").to_string());
+    Value::Opaque(printed.map(Into::into))
 }
 
 fn hostname() -> String {
@@ -211,6 +160,7 @@ mod tests {
             image_id: format!("sha256:{}", "b".repeat(64)),
             ..Record::default()
         };
+        record.created.0 = "2026-01-02T03:04:05.120000000Z".into();
         record.config.image = "nginx".into();
         record.config.env = Some(vec!["TIER=front".into(), "SECRET=x".into()]);
         record.config.labels = Some([("com.a".to_owned(), "1".to_owned())].into());
@@ -239,13 +189,17 @@ mod tests {
             ),
             (r#"{{upper (truncate .Name 2)}}"#, "WE"),
             (r#"{{join (split .ContainerName "/") "-"}}"#, "-web"),
+            ("{{.ContainerCreated}}", "2026-01-02 03:04:05.12 +0000 UTC"),
+            ("{{.Config.tag}}", "{{.Config.tag}}"),
         ] {
             assert_eq!(details(&[("tag", template)]).unwrap().tag, tag);
         }
         for template in [
             "{{.Nope}}",
             "{{",
+            "{{.}}",
             "{{range 100000}}x{{end}}",
+            "{{$a := .ID}}{{range 24}}{{$a = print $a $a}}{{end}}x",
             &"{{(".repeat(999),
         ] {
             assert!(details(&[("tag", template)]).is_err(), "{template}");

@@ -16,6 +16,10 @@ impl<'a> Options<'a> {
         Self(log.config.as_ref().unwrap_or(NONE))
     }
 
+    pub fn all(&self) -> &'a BTreeMap<String, String> {
+        self.0
+    }
+
     pub fn names(&self) -> impl Iterator<Item = &'a str> {
         self.0.keys().map(String::as_str)
     }

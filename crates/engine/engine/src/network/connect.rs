@@ -1,13 +1,13 @@
 //! `docker network connect` and `disconnect`, for containers that run or not.
 
 use cnm::ConnectRequest;
+use engine_types::id::is_hex;
 use engine_types::network::{ConnectOptions, DisconnectOptions};
 use engine_types::reference::is_exact;
 use engine_types::{Error, Result};
 
 use super::reference::explain;
 use crate::engine::Engine;
-use crate::image::reference::is_hex;
 use crate::model::record::{NetworkMode, Record};
 
 impl Engine {

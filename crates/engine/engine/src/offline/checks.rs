@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use engine_types::Result;
+use image_name::Reference;
 
 use crate::config::{Config, Defaults};
 use crate::container::validate::check_settings;
 use crate::image::file::ImageFile;
-use crate::image::reference::Reference;
 use crate::log::config::check_log;
 use crate::model::record::Record;
 use crate::runtime::oci::Runtimes;

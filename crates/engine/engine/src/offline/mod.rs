@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine_types::{Error, Result};
+use image_name::Reference;
 
 pub use self::checks::{
     check_container, check_image, check_volume, check_volume_name, familiar_name,
@@ -16,7 +17,6 @@ pub use self::layers::{Layer, LayerTar, TarPart, has_layer, tar_size};
 use crate::database::{CONTAINERS, IMAGES, REFERENCES, Records, STORE, Write};
 use crate::error::Doing;
 pub use crate::files::directory::remove_dir;
-use crate::image::reference::Reference;
 use crate::image::store::Images;
 use crate::log::files::LogFiles;
 pub use crate::log::line::parse as parse_log_line;

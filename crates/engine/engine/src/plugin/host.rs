@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use engine_types::id::is_hex;
 use engine_types::plugin::Plugin;
 use engine_types::{Error, Result};
 use plugin_client::{Files, Kind, Managed, Plugins, State};
@@ -15,7 +16,6 @@ use super::process::{self, Process, clean_up};
 use super::store::{PluginFolder, PluginRecord};
 use crate::config::Config;
 use crate::error::{blocking, lock};
-use crate::image::reference::is_hex;
 use crate::runtime::oci::Runtimes;
 
 /// Pauses before a plugin that has ended starts again.

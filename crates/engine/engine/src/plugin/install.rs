@@ -7,6 +7,7 @@ use std::path::Path;
 use engine_types::plugin::{Config, Plugin, Privilege, Rootfs};
 use engine_types::{Error, Result, id};
 use flate2::write::GzEncoder;
+use image_name::{Reference, canonical};
 use registry::{Credentials, Descriptor, Repository};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -23,7 +24,6 @@ use crate::files::directory::{TempFolder, set_mode};
 use crate::files::node::Node;
 use crate::files::root::Root;
 use crate::image::pull::for_platform;
-use crate::image::reference::{Reference, canonical, full_name};
 use crate::image::report::Report;
 use crate::image::transfer::{Progress, progress};
 
@@ -139,7 +139,7 @@ impl Engine {
         let temporary = self.stage()?;
         let built = blocking(move || build(&temporary, archive).map(|record| (temporary, record)));
         let (temporary, mut record) = built.await?;
-        record.plugin.plugin_reference = full_name(&name);
+        record.plugin.plugin_reference = canonical(&name);
         let plugin = self.add_plugin(&temporary, record, name).await?;
         self.plugin_event("create", &plugin);
         Ok(())
@@ -266,7 +266,7 @@ impl Engine {
             &remote.file,
             layers.collect(),
         )?;
-        record.plugin.plugin_reference = full_name(&remote.reference.name());
+        record.plugin.plugin_reference = canonical(&remote.reference.name());
         Ok((temporary, record))
     }
 }

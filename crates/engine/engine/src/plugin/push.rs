@@ -4,6 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::path::Path;
 
 use engine_types::{Error, Result};
+use image_name::{Reference, canonical};
 use registry::{Access, Credentials, Descriptor, Repository};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -13,7 +14,6 @@ use crate::archive::chunks::ChunkWriter;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
 use crate::image::push::{LAYER_TYPE, manifest, with_retries};
-use crate::image::reference::{Reference, canonical};
 use crate::image::report::Report;
 use crate::image::transfer::{Progress, progress};
 

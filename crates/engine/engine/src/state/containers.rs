@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use engine_types::id::is_hex;
 use engine_types::{Error, Result};
 
 use super::container::Container;
 use crate::error::lock;
-use crate::image::reference::is_hex;
 use crate::model::legacy_link;
 use crate::model::record::Record;
 

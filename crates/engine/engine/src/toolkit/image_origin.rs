@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use engine_types::Result;
+use image_name::{Reference, repository};
 
 use super::images::ImageStore;
 use crate::image::pull::prefers_offline;
-use crate::image::reference::{Reference, repository};
 
 /// How long a registry may take to say that it has an image.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,7 +25,7 @@ pub struct LocalImage {
 
 impl ImageStore {
     pub fn describe(&self, name: &str) -> Result<LocalImage> {
-        let reference = Reference::parse(name)?;
+        let reference = Reference::split(name);
         let images = self.images();
         let image = images.find(name)?;
         let tagged: jiff::Timestamp = image.tagged.as_str().parse().unwrap_or_default();

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use engine_types::container::HealthConfig;
 use engine_types::{Error, Result};
+use image_name::{Reference, canonical};
 use registry::Platform;
 use tokio::sync::OwnedRwLockReadGuard;
 
@@ -12,7 +13,6 @@ use crate::archive::chunks::{ChunkReader, Chunks};
 use crate::engine::Engine;
 use crate::image::file::ImageFile;
 use crate::image::pin::PinnedLayers;
-use crate::image::reference::{Reference, full_name};
 use crate::image::store::Images;
 use crate::image::{load, save};
 
@@ -56,7 +56,7 @@ impl ImageStore {
                 continue;
             }
             let (_, manifest) = save::oci_manifest(images, &image, &file.rootfs.diff_ids)?;
-            let names = names.iter().map(|name| full_name(name)).collect();
+            let names = names.iter().map(|name| canonical(name)).collect();
             found.push(NamedImage { names, manifest });
         }
         Ok(found)

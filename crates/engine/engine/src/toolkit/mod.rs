@@ -26,6 +26,5 @@ pub use crate::image::transfer::progress;
 
 /// Parsers that the engine's own commands use too.
 pub mod syntax {
-    pub use crate::image::reference::{Reference, canonical};
     pub use crate::image::variables::{EXPANSION_LIMIT, expand, split_words};
 }

@@ -197,6 +197,9 @@ fn bad_registries_cause_clear_errors_and_leave_nothing() {
             "filesystem layer verification failed for digest sha256:",
         )
         .await;
+        let unverifiable = format!("{address}/liar@sha512:{}", "a".repeat(128));
+        let error = pull(&world.engine, &unverifiable).await.unwrap_err();
+        assert!(error.contains("only sha256 digests"), "{error}");
         check("huge", "no space left on device").await;
         check(
             "short",

@@ -80,14 +80,13 @@ impl Servers {
     }
 
     async fn connect_to(&self, address: &str) -> io::Result<Box<dyn Stream>> {
-        let tcp = TcpStream::connect(address).await?;
+        let (host, port) = host_port::split(address)?;
+        let tcp = TcpStream::connect((host, port)).await?;
         tcp.set_nodelay(true)?;
         let Some(tls) = &self.tls else {
             return Ok(Box::new(tcp));
         };
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let host = host.trim_matches(['[', ']']).to_owned();
-        let name = ServerName::try_from(host).map_err(io::Error::other)?;
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let tls = TlsConnector::from(tls.clone()).connect(name, tcp).await?;
         Ok(Box::new(tls))
     }

@@ -9,12 +9,13 @@ use axum::body::{Body, to_bytes};
 use axum::http::{Method, Request};
 use bytes::Bytes;
 use encodings::percent;
-use engine::toolkit::syntax::Reference;
 use engine::toolkit::{ImageStore, Offer};
+use engine_types::id::is_id;
 use engine_types::{Error, Result};
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use image_name::Reference;
 use serde::Deserialize;
 use swarm::images::{Pin, pins_of_services, runs_architecture};
 use swarm_wire::pb;
@@ -58,7 +59,7 @@ impl Cluster {
 
     async fn send_and_tag(&self, node_id: &str, name: &str) -> Result<()> {
         let member = self.node.member().ok_or_else(errors::not_in_swarm)?;
-        let reference = Reference::parse(name)?;
+        let reference = Reference::split(name);
         let image = ImageStore::new(&self.node.engine).describe(name)?;
         let id = &image.id;
         if node_id == member.identity.node_id
@@ -84,7 +85,8 @@ impl Cluster {
         self.image_call(node_id, Method::POST, &path).await?;
         if !image.is_by_id && reference.digest.is_none() {
             let tag = reference.tag.as_deref().unwrap_or("latest");
-            let path = format!("/images/{id}/tag?repo={}&tag={tag}", reference.repository);
+            let repository = percent::encode(&reference.repository);
+            let path = format!("/images/{id}/tag?repo={repository}&tag={tag}");
             self.image_call(node_id, Method::POST, &path).await?;
         }
         Ok(())
@@ -92,7 +94,7 @@ impl Cluster {
 
     /// The node's side of [`Self::send_image`]. `name` has the digest by which the manager has pulled the image.
     pub async fn fetch_image(&self, id: &str, name: Option<&str>) -> Result<()> {
-        if Reference::parse(&format!("image@{id}")).is_err() {
+        if !id.strip_prefix("sha256:").is_some_and(is_id) {
             return Err(Error::invalid(format!("invalid image id {id:?}")));
         }
         let member = self.node.member().ok_or_else(errors::not_in_swarm)?;

@@ -170,7 +170,7 @@ impl Join {
 async fn resolve(remote: &str) -> Result<String> {
     let found = tokio::net::lookup_host(remote).await;
     let first = found.ok().and_then(|mut all| all.next());
-    let host = remote.rsplit_once(':').map_or(remote, |(host, _)| host);
+    let host = host_port::split(remote).map_or(remote, |(host, _)| host);
     let unknown = || {
         Error::invalid(format!(
             "cannot resolve the manager's name: lookup {host}: no such host"

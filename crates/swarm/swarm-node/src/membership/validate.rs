@@ -11,8 +11,7 @@ pub fn remote_addrs(addrs: Vec<String>) -> Result<Vec<String>> {
     }
     let with_port = |a: &String| match split_port(a, DEFAULT_PORT)? {
         ("", _) => Err(Error::invalid(format!("invalid remote address \"{a}\""))),
-        (host, port) if host.contains(':') => Ok(format!("[{host}]:{port}")),
-        (host, port) => Ok(format!("{host}:{port}")),
+        (host, port) => Ok(host_port::join(host, port)),
     };
     addrs.iter().map(with_port).collect()
 }

@@ -5,7 +5,6 @@
 
 mod cluster;
 mod cluster_spec;
-mod image;
 mod names;
 mod networks;
 mod nodes;

@@ -11,8 +11,8 @@ use swarm_wire::pb::service_spec::Mode;
 use swarm_wire::pb::task_spec::Runtime;
 use swarm_wire::prost_types;
 
+use super::names;
 use super::refusal::Refusal;
-use super::{image, names};
 use crate::constraint;
 use crate::template::Context;
 
@@ -151,7 +151,7 @@ fn check_container(container: &pb::ContainerSpec) -> Result<(), Refusal> {
             "ContainerSpec: image reference must be provided",
         ));
     }
-    if !image::valid(image) {
+    if image_name::Reference::parse_name_or_id(image).is_err() {
         return Err(Refusal::invalid(format!(
             "ContainerSpec: {image:?} is not a valid repository/tag"
         )));

@@ -9,7 +9,7 @@ use rmp::encode as msgpack;
 
 use crate::error::Doing;
 use crate::log::details::Details;
-use crate::log::forward::address::{split_scheme, with_port};
+use crate::log::forward::address::{host_and_port, split_scheme};
 use crate::log::forward::driver::{Driver, Encode};
 use crate::log::forward::message::Message;
 use crate::log::forward::receiver::{Address, Packets};
@@ -84,10 +84,9 @@ pub(crate) fn driver(options: Options<'_>) -> Result<Driver> {
 
 fn address(text: &str) -> Result<Address> {
     let (scheme, rest) = split_scheme(text);
-    let host = || match rest {
-        "" => Ok("127.0.0.1:24224".to_owned()),
-        _ if rest.starts_with(':') => with_port(&format!("127.0.0.1{rest}"), 24224),
-        _ => with_port(rest, 24224),
+    let host = || match host_and_port(rest, 24224) {
+        Ok((host, port)) if host.is_empty() => Ok(("127.0.0.1".to_owned(), port)),
+        other => other,
     };
     match scheme {
         "" | "tcp" => Ok(Address::Tcp(host()?)),

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use crate::error::Doing;
 use crate::log::details::Details;
-use crate::log::forward::address::{split_scheme, with_port};
+use crate::log::forward::address::{host_and_port, split_scheme};
 use crate::log::forward::driver::{Driver, Encode};
 use crate::log::forward::message::Message;
 use crate::log::forward::receiver::{Address, Packets};
@@ -50,8 +50,8 @@ pub(crate) fn driver(options: Options<'_>) -> Result<Driver> {
     if !matches!(scheme, "udp" | "tcp") {
         return Err(Error::invalid("gelf: endpoint needs to be TCP or UDP"));
     }
-    let host = match with_port(host, 0) {
-        Ok(host) if !host.ends_with(":0") => host,
+    let host = match host_and_port(host, 0) {
+        Ok((host, port @ 1..)) => (host, port),
         _ => {
             return Err(Error::invalid(
                 "gelf: please provide gelf-address as proto://host:port",

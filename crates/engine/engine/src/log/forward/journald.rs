@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use engine_types::id::short;
 use engine_types::{Error, Result};
 
-use crate::log::details::{Details, short};
+use crate::log::details::Details;
 use crate::log::forward::driver::{Driver, Encode};
 use crate::log::forward::message::Message;
 use crate::log::forward::receiver::{Address, Packets};

@@ -15,12 +15,12 @@ use tokio::net::{TcpStream, UdpSocket, UnixDatagram, UnixStream};
 
 use crate::sockets::unread;
 
-/// Where the log goes. Hosts have a port: `host:port`.
+/// Where the log goes: a host and its port, or a path.
 #[derive(Clone, Debug)]
 pub(crate) enum Address {
-    Udp(String),
-    Tcp(String),
-    Tls(String, Arc<ClientConfig>),
+    Udp((String, u16)),
+    Tcp((String, u16)),
+    Tls((String, u16), Arc<ClientConfig>),
     Unix(PathBuf),
     Datagram(PathBuf),
     /// The first of these sockets that exists.
@@ -83,9 +83,7 @@ impl Address {
             Self::Tls(host, config) => {
                 let tcp = TcpStream::connect(host).await?;
                 let socket = tcp.as_fd().try_clone_to_owned()?;
-                let name = host.rsplit_once(':').map_or(&**host, |(name, _)| name);
-                let name = name.trim_matches(['[', ']']).to_owned();
-                let name = ServerName::try_from(name).map_err(Error::other)?;
+                let name = ServerName::try_from(host.0.clone()).map_err(Error::other)?;
                 let tls = tokio_rustls::TlsConnector::from(config.clone());
                 stream(Box::new(tls.connect(name, tcp).await?), socket)
             }
@@ -113,9 +111,9 @@ impl Address {
 impl std::fmt::Display for Address {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Udp(host) => write!(f, "udp://{host}"),
-            Self::Tcp(host) => write!(f, "tcp://{host}"),
-            Self::Tls(host, _) => write!(f, "tls://{host}"),
+            Self::Udp((host, port)) => write!(f, "udp://{}", host_port::join(host, *port)),
+            Self::Tcp((host, port)) => write!(f, "tcp://{}", host_port::join(host, *port)),
+            Self::Tls((host, port), _) => write!(f, "tls://{}", host_port::join(host, *port)),
             Self::Unix(path) | Self::Datagram(path) => write!(f, "{}", path.display()),
             Self::Local(paths) => write!(f, "{}", paths.join(" or ")),
         }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use engine_types::{Error, Result};
 
 use crate::log::details::Details;
-use crate::log::forward::address::{split_scheme, with_port};
+use crate::log::forward::address::{host_and_port, split_scheme};
 use crate::log::forward::driver::{Driver, Encode};
 use crate::log::forward::message::Message;
 use crate::log::forward::receiver::{Address, Packets};
@@ -92,15 +92,15 @@ fn address(options: Options<'_>) -> Result<Address> {
     Ok(match scheme {
         "unix" => Address::Unix(PathBuf::from(rest)),
         "unixgram" => Address::Datagram(PathBuf::from(rest)),
-        "udp" => Address::Udp(with_port(rest, 514)?),
-        "tcp" => Address::Tcp(with_port(rest, 514)?),
+        "udp" => Address::Udp(host_and_port(rest, 514)?),
+        "tcp" => Address::Tcp(host_and_port(rest, 514)?),
         "tcp+tls" => {
             let [ca, cert, key] =
                 ["ca-cert", "cert", "key"].map(|name| options.text(&format!("syslog-tls-{name}")));
             // As in Docker, this option counts whatever its value is.
             let insecure = options.get("syslog-tls-skip-verify").is_some();
             Address::Tls(
-                with_port(rest, 514)?,
+                host_and_port(rest, 514)?,
                 client_config(ca, cert, key, insecure)?,
             )
         }

@@ -5,9 +5,9 @@ mod decision;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use engine::toolkit::ImageStore;
-use engine::toolkit::syntax::Reference;
 use engine_types::Result;
 use futures_util::future::join_all;
+use image_name::Reference;
 use raft_store::State;
 use serde_json::{Value, json};
 use swarm::images::{LABEL, Pin, pins_of_services, rolled_back};
@@ -72,7 +72,7 @@ impl Cluster {
         let store = ImageStore::new(&self.node.engine);
         let sent = take_build(&view, &store, &mut container.image);
         // The leader refuses an invalid name, in Docker's words.
-        let Ok(reference) = Reference::parse(&container.image) else {
+        let Ok(reference) = Reference::parse_name_or_id(&container.image) else {
             return Ok(None);
         };
         let old_task = old.and_then(|old| old.spec.as_ref()?.task.as_ref());
@@ -275,7 +275,7 @@ fn image_of(task: &pb::TaskSpec) -> &str {
 }
 
 fn has_image(task: &pb::TaskSpec, reference: &Reference) -> bool {
-    Reference::parse(image_of(task)).is_ok_and(|own| own.name() == reference.name())
+    Reference::split(image_of(task)).name() == reference.name()
 }
 
 /// Finds the digest that a registry has given for this name and tag, first in the service `old`.
@@ -293,7 +293,7 @@ fn image_by_digest(
         else {
             return None;
         };
-        let own = Reference::parse(&container.image).ok()?;
+        let own = Reference::parse_name_or_id(&container.image).ok()?;
         let is_resolved =
             own.tag.is_some() && own.digest.is_some() && own.tagged() == reference.tagged();
         is_resolved.then(|| container.image.clone())

@@ -1,17 +1,14 @@
 //! Expands templates such as `{{.Task.Slot}}` like SwarmKit: in a container's environment, mounts and host name, and in configs and
 //! secrets that were created with `--template-driver golang`.
 
-mod engine;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gotmpl::{Value, tmap};
+use go_template::{Dialect, Value};
 use swarm_wire::pb;
 
 use crate::agent::Dependencies;
 use crate::ext::task_name;
-use engine::Function;
 
 /// The values that templates of one task can use.
 pub struct Context(Value);
@@ -24,24 +21,37 @@ impl Context {
             0 => task.node_id.clone(),
             slot => slot.to_string(),
         };
-        Self(tmap! {
-            "Service" => tmap! {
-                "ID" => task.service_id, "Name" => service.name, "Labels" => service.labels,
-            },
-            "Node" => tmap! {
-                "ID" => task.node_id,
-                "Hostname" => node.hostname,
-                "Platform" => tmap! { "Architecture" => platform.architecture, "OS" => platform.os },
-            },
-            "Task" => tmap! { "ID" => task.id, "Name" => task_name(task), "Slot" => slot },
-        })
+        let platform = Value::fields([
+            ("Architecture", platform.architecture.into()),
+            ("OS", platform.os.into()),
+        ]);
+        let service = Value::fields([
+            ("ID", task.service_id.as_str().into()),
+            ("Name", service.name.into()),
+            ("Labels", Value::map(&service.labels)),
+        ]);
+        let node = Value::fields([
+            ("ID", task.node_id.as_str().into()),
+            ("Hostname", node.hostname.as_str().into()),
+            ("Platform", platform),
+        ]);
+        let task = Value::fields([
+            ("ID", task.id.as_str().into()),
+            ("Name", task_name(task).into()),
+            ("Slot", slot.into()),
+        ]);
+        Self(Value::fields([
+            ("Service", service),
+            ("Node", node),
+            ("Task", task),
+        ]))
     }
 
-    fn expand(&self, text: &str, functions: &[(&'static str, Function)]) -> Result<String, String> {
-        match text.contains("{{") {
-            true => engine::execute(&engine::parse(text, functions)?, &self.0),
-            false => Ok(text.to_owned()),
+    fn expand(&self, text: &str) -> Result<String, String> {
+        if !text.contains("{{") {
+            return Ok(text.to_owned());
         }
+        go_template::expand(text, Dialect::Service, &self.0)
     }
 
     /// Expands the templates in a container's environment, mounts and host name.
@@ -49,7 +59,7 @@ impl Context {
         let mut spec = spec.clone();
         for variable in &mut spec.env {
             if let Some((name, value)) = variable.split_once('=') {
-                let value = self.expand(value, &[]).map_err(|e| {
+                let value = self.expand(value).map_err(|e| {
                     format!("expanding env failed: expanding env {variable:?}: {e}")
                 })?;
                 *variable = format!("{name}={value}");
@@ -60,14 +70,14 @@ impl Context {
                 .map_err(|e| format!("expanding mounts failed: {e}"))?;
         }
         spec.hostname = self
-            .expand(&spec.hostname, &[])
+            .expand(&spec.hostname)
             .map_err(|e| format!("expanding hostname failed: {e}"))?;
         Ok(spec)
     }
 
     fn mount(&self, mount: &mut pb::Mount) -> Result<(), String> {
         let replace = |what: &str, text: &mut String| {
-            let expanded = self.expand(text, &[]);
+            let expanded = self.expand(text);
             *text = expanded.map_err(|e| format!("expanding {what} {text:?}: {e}"))?;
             Ok::<_, String>(())
         };
@@ -94,12 +104,11 @@ impl Context {
         container: &pb::ContainerSpec,
         dependencies: &Arc<dyn Dependencies>,
     ) -> Result<Vec<u8>, String> {
-        match template_text(templating, &data)? {
-            Some(text) => Ok(self
-                .expand(text, &functions(container, dependencies))?
-                .into()),
-            None => Ok(data),
-        }
+        let Some(text) = template_text(templating, &data)? else {
+            return Ok(data);
+        };
+        let lookup = lookup(container, &**dependencies);
+        Ok(go_template::expand(text, Dialect::Payload(&lookup), &self.0)?.into())
     }
 }
 
@@ -108,15 +117,14 @@ pub(crate) fn without_node(task: &pb::Task, text: &str) -> Result<String, String
     if !text.contains("{{") {
         return Ok(text.to_owned());
     }
-    Context::new(task, &pb::NodeDescription::default()).expand(text, &[])
+    Context::new(task, &pb::NodeDescription::default()).expand(text)
 }
 
 /// Checks the syntax of a template when its config or secret is created. What it refers to is only known on the node.
 pub fn check_payload(templating: Option<&pb::Driver>, data: &[u8]) -> Result<(), String> {
-    let unused: Function = Arc::new(|_| Ok(String::new()));
-    let functions = ["config", "env", "secret"].map(|name| (name, unused.clone()));
+    let unused = |_: &str, _: &str| Ok(String::new());
     match template_text(templating, data)? {
-        Some(text) => engine::parse(text, &functions).map(drop),
+        Some(text) => go_template::check(text, Dialect::Payload(&unused)),
         None => Ok(()),
     }
 }
@@ -139,46 +147,36 @@ fn template_text<'a>(
 
 /// The functions of templates in configs and secrets: `secret "name"` and `config "name"`, by file name in the container, and
 /// `env "NAME"`.
-fn functions(
+fn lookup(
     container: &pb::ContainerSpec,
-    dependencies: &Arc<dyn Dependencies>,
-) -> [(&'static str, Function); 3] {
-    let text = |kind: &str, name: &str, data: Option<Vec<u8>>| {
-        let data = data.ok_or_else(|| format!("{kind} target {name} not found"))?;
-        String::from_utf8(data).map_err(|_| format!("{kind} {name} is not UTF-8 text"))
-    };
-    let (env, secrets, configs) = (
-        container.env.clone(),
-        container.secrets.clone(),
-        container.configs.clone(),
-    );
-    let (secret_data, config_data) = (dependencies.clone(), dependencies.clone());
-    [
-        (
-            "secret",
-            Arc::new(move |name| {
-                let named = |r: &&pb::SecretReference| matches!(&r.target, Some(pb::secret_reference::Target::File(f)) if f.name == name);
-                let found = secrets.iter().find(named);
-                let found = found.and_then(|r| secret_data.secret(&r.secret_id));
-                text("secret", name, found.and_then(|s| s.spec).map(|s| s.data))
-            }),
-        ),
-        (
-            "config",
-            Arc::new(move |name| {
-                let named = |r: &&pb::ConfigReference| matches!(&r.target, Some(pb::config_reference::Target::File(f)) if f.name == name);
-                let found = configs.iter().find(named);
-                let found = found.and_then(|r| config_data.config(&r.config_id));
-                text("config", name, found.and_then(|c| c.spec).map(|c| c.data))
-            }),
-        ),
-        (
-            "env",
-            Arc::new(move |name| {
-                let mut pairs = env.iter().filter_map(|variable| variable.split_once('='));
-                let found = pairs.find(|(key, _)| *key == name);
-                Ok(found.map_or_else(String::new, |(_, value)| value.to_owned()))
-            }),
-        ),
-    ]
+    dependencies: &dyn Dependencies,
+) -> impl Fn(&str, &str) -> Result<String, String> {
+    // A template may call these in a loop. The lists are reversed, so that the first of equal names counts.
+    let env = container.env.iter().rev();
+    let env = BTreeMap::from_iter(env.filter_map(|variable| variable.split_once('=')));
+    let mut secrets = BTreeMap::new();
+    for secret in container.secrets.iter().rev() {
+        if let Some(pb::secret_reference::Target::File(file)) = &secret.target {
+            secrets.insert(file.name.as_str(), &secret.secret_id);
+        }
+    }
+    let mut configs = BTreeMap::new();
+    for config in container.configs.iter().rev() {
+        if let Some(pb::config_reference::Target::File(file)) = &config.target {
+            configs.insert(file.name.as_str(), &config.config_id);
+        }
+    }
+    move |function, name| {
+        let data = match function {
+            "env" => return Ok(env.get(name).copied().unwrap_or_default().to_owned()),
+            "secret" => secrets
+                .get(name)
+                .and_then(|id| Some(dependencies.secret(id)?.spec?.data)),
+            _ => configs
+                .get(name)
+                .and_then(|id| Some(dependencies.config(id)?.spec?.data)),
+        };
+        let data = data.ok_or_else(|| format!("{function} target {name} not found"))?;
+        String::from_utf8(data).map_err(|_| format!("{function} {name} is not UTF-8 text"))
+    }
 }
