@@ -23,7 +23,6 @@ mod room;
 mod root;
 mod table;
 mod text;
-mod time_zone;
 
 #[cfg(test)]
 mod tests;
@@ -44,4 +43,3 @@ pub use room::{check_room, is_unwritable};
 pub use root::{check_root, pin_folder, pin_root};
 pub use table::Table;
 pub use text::{decode_text, parse_json, read_text};
-pub use time_zone::time_zone;

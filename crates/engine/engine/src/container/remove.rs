@@ -152,7 +152,7 @@ impl Engine {
     pub async fn prune(&self, filters: &Filters) -> Result<(Vec<String>, u64)> {
         filters.validate(&["label", "label!", "until"])?;
         self.check_data_root()?;
-        let until = filters.until(disk::time_zone)?;
+        let until = filters.until(jiff::tz::TimeZone::system)?;
         let (mut removed, mut freed) = (Vec::new(), 0);
         for container in self.inner.containers.all() {
             let record = container.record();

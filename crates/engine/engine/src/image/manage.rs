@@ -32,7 +32,7 @@ impl Engine {
             "until",
         ])?;
         let mut limits = self.created_of(filters.get("before"))?;
-        limits.extend(filters.earliest_until(disk::time_zone)?);
+        limits.extend(filters.earliest_until(jiff::tz::TimeZone::system)?);
         let before = limits.into_iter().min();
         let since = self.created_of(filters.get("since"))?.into_iter().max();
         let mut users = BTreeMap::<String, i64>::new();
@@ -221,7 +221,7 @@ impl Engine {
         filters.validate(&["dangling", "label", "label!", "until"])?;
         self.check_data_root()?;
         let all = filters.boolean("dangling")? == Some(false);
-        let until = filters.until(disk::time_zone)?;
+        let until = filters.until(jiff::tz::TimeZone::system)?;
         let images = &self.inner.images;
         let mut items = Vec::new();
         let mut sizes = BTreeMap::new();

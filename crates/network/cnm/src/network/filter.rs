@@ -54,7 +54,7 @@ pub(crate) struct PruneFilter<'a> {
 impl<'a> PruneFilter<'a> {
     pub fn new(filters: &'a Filters) -> Result<Self> {
         filters.validate(&["until", "label", "label!"])?;
-        let until = filters.until(disk::time_zone)?;
+        let until = filters.until(jiff::tz::TimeZone::system)?;
         Ok(Self { filters, until })
     }
 
