@@ -113,7 +113,7 @@ slow-links-test:
 	PONTOON_E2E_LINKS=slow cargo nextest run --locked --workspace --no-fail-fast --profile slow-links
 	@scripts/test-report target/nextest/slow-links/junit.xml
 
-UPGRADE_TESTS := test(/^(docs::last_manual|interface|rolling_upgrade|keeps_docker::upgrade)::|_the_last_release_|^fixtures::.*_opens/)
+UPGRADE_TESTS := test(/^(docs::last_manual|interface|rolling_upgrade|plugin_upgrade|keeps_docker::upgrade)::|_the_last_release_|^fixtures::.*_opens/)
 upgrade-test:
 	@scripts/setup full
 	scripts/with-release $(LAST_RELEASE) '$(UPGRADE_TESTS)$(ONLY:%= & test(%))'

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::common::background::{Background, PingMonitor};
 use crate::common::container::{address, can_ping, run};
-use crate::common::promise::earlier_release;
+use crate::common::last_release;
 use crate::common::{Shell as _, TestLab, binary, wait_until};
 
 #[test]
@@ -30,7 +30,7 @@ fn plugin_keeps_networks_addresses_and_ports() {
         });
         plugin
     };
-    let earlier = start(&earlier_release());
+    let earlier = start(&last_release::program());
     h1.spawn_dockerd(&[]).unwrap();
     h1.import_busybox().unwrap();
     let create = format!("docker network create -d {name} --ipam-driver {name}");
