@@ -84,7 +84,9 @@ impl Builder {
     pub async fn prune(&self, filters: &Filters, limits: PruneLimits) -> Result<u64> {
         filters.validate(&["until", "label", "label!"])?;
         self.engine.check_data_root()?;
-        let until = filters.until(jiff::tz::TimeZone::system)?.map(|time| time.as_second());
+        let until = filters
+            .until(jiff::tz::TimeZone::system)?
+            .map(|time| time.as_second());
         // `docker system prune` sends its filters here, too. The caches have no labels.
         if !filters.get("label").is_empty() {
             return Ok(0);

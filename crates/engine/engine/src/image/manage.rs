@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engine_types::{Error, Filters, Result, Time, container, image};
-use image_name::{Reference, canonical, repository};
+use image_name::Reference;
 use registry::Platform;
 use serde_json::{Value, json};
 use tokio::sync::RwLockWriteGuard;
