@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use engine_types::container::{HostConfig, LogConfig, Ulimit};
 
-use crate::log::config::is_log_plugin;
+use crate::model::log_drivers::is_log_plugin;
 
 #[derive(Clone, Debug)]
 pub struct Config {

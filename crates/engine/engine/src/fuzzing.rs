@@ -8,12 +8,12 @@ use image_name::Reference;
 
 use crate::archive::{compression, tar_split, unpack};
 use crate::files::root::Root;
-use crate::image::file::ImageFile;
 use crate::image::layers::Layers;
 use crate::image::load;
 use crate::image::reference_filter::ReferenceFilter;
 use crate::image::variables::{EXPANSION_LIMIT, expand};
 use crate::log::line;
+use crate::model::image::ImageFile;
 use crate::streams::StdStream;
 
 /// Decompresses a stream, up to `limit` bytes.

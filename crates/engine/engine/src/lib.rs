@@ -23,7 +23,7 @@
 //!   `network/sandbox.rs` asks `cnm` for its network namespace.
 //! * **Volumes**: `volume/mount_points.rs` decides the mounts and `container/filesystem.rs` fills new
 //!   volumes. At each start, `volume/mounting.rs` mounts them and `spec/mounts.rs` passes them on.
-//! * **`docker pull`**: `image/pull.rs` gets the manifest. For each layer, `image/download.rs` writes
+//! * **`docker pull`**: `image_commands/pull.rs` gets the manifest. For each layer, `image/download.rs` writes
 //!   a file that `archive/unpack.rs` reads while it grows.
 //! * **`docker build`** is in the crate `builder`, which uses [`toolkit`].
 //! * **`docker plugin`**: `plugin/mod.rs` has a map.
@@ -43,6 +43,7 @@ mod files;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod image;
+mod image_commands;
 mod log;
 mod metrics;
 mod model;
@@ -51,6 +52,7 @@ mod network;
 pub mod offline;
 mod other_daemon;
 mod plugin;
+mod plugin_commands;
 mod runtime;
 mod size;
 mod sockets;
@@ -61,6 +63,7 @@ mod streams;
 pub mod toolkit;
 mod user_namespace;
 mod volume;
+mod volume_commands;
 
 pub use archive::chunks::Chunks;
 pub use config::{Config, Defaults, Transfers};
@@ -69,10 +72,11 @@ pub use container::exec::ClaimedExec;
 pub use container::wait::WaitCondition;
 pub use engine::Engine;
 pub use events::Events;
-pub use image::transfer::Progress;
-pub use log::config::{LOG_DRIVERS, check_log, is_log_plugin};
+pub use image_commands::transfer::Progress;
+pub use log::config::check_log;
 pub use log::reader::LogOptions;
 pub use metrics::{Action, BUCKETS, Histogram, Metrics};
+pub use model::log_drivers::{LOG_DRIVERS, is_log_plugin};
 pub use names::random as random_name;
 pub use other_daemon::OtherDaemon;
 pub use plugin::host::PluginHost;

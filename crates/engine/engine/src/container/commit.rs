@@ -15,7 +15,7 @@ use crate::engine::{Engine, Inner};
 use crate::error::{Doing, blocking};
 use crate::files::diff;
 use crate::image::changes;
-use crate::image::file::{History, ImageFile};
+use crate::model::image::{History, ImageFile};
 use crate::state::container::Container;
 
 /// Docker's limit, so that other engines can run the image, too.

@@ -9,14 +9,15 @@ use tokio::sync::mpsc;
 
 use crate::engine::Engine;
 use crate::error::{Doing, lock};
-use crate::log::config::{self, is_log_plugin, limits, unknown_driver};
+use crate::log::config::{self, limits, unknown_driver};
 use crate::log::details::Details;
 use crate::log::files::LogFiles;
 use crate::log::forward::forwarder::{Forwarder, Receiver};
 use crate::log::forward::journald::check_host as check_journald;
-use crate::log::options::Options;
 use crate::log::reader::{LogOptions, LogReader};
 use crate::log::rotation;
+use crate::model::log_drivers::is_log_plugin;
+use crate::model::log_options::Options;
 use crate::model::record::Record;
 use crate::runtime::attach::Connection;
 use crate::runtime::conmon::Log;

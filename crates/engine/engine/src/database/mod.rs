@@ -11,7 +11,7 @@ use engine_types::{Error, Result};
 use tokio::sync::oneshot;
 
 use crate::error::Doing;
-use crate::image::file::Image;
+use crate::model::image::Image;
 use crate::model::record::Record;
 
 #[cfg(test)]

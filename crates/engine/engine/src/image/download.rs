@@ -20,10 +20,10 @@ use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
-use super::report::Report;
 use super::store::Images;
 use crate::error::{Doing, blocking, lock};
 use crate::files::directory::ids_in;
+use crate::image::report::Report;
 
 /// How long the rest of an interrupted download is kept.
 pub(crate) const KEPT: Duration = Duration::from_secs(24 * 60 * 60);

@@ -11,11 +11,11 @@ use registry::Platform;
 use serde::Deserialize;
 
 use super::changes;
-use super::file::{History, ImageFile, RootFs};
 use super::layers::Layers;
 use crate::archive::{compression, unpack};
 use crate::error::Doing;
 use crate::files::root::Root;
+use crate::model::image::{History, ImageFile, RootFs};
 
 /// Limit for manifests and configurations, which are read into memory.
 pub(crate) const JSON_LIMIT: u64 = 16 << 20;

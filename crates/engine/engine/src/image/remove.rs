@@ -8,10 +8,10 @@ use engine_types::image::DeleteItem;
 use engine_types::{Error, Result};
 use image_name::{Reference, repository};
 
-use super::file::Image;
 use super::store::Images;
 use crate::database::{IMAGES, REFERENCES, Write};
 use crate::error::lock;
+use crate::model::image::Image;
 
 /// A container that was created from an image.
 #[derive(Clone, Debug)]

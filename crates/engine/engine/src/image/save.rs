@@ -8,9 +8,9 @@ use engine_types::{Error, Result};
 use image_name::{Reference, canonical};
 use serde_json::{Value, json};
 
-use super::file::Image;
 use super::store::Images;
 use crate::error::Doing;
+use crate::model::image::Image;
 
 /// An image to save, and its names in the archive.
 pub(crate) struct Selected {

@@ -10,13 +10,13 @@ use engine_types::{Error, Result, Time};
 use image_name::{Reference, repository};
 use sha2::{Digest, Sha256};
 
-use super::file::{Image, ImageFile};
 use super::layers::Layers;
 use crate::database::{IMAGES, REFERENCES, Records, Write};
 use crate::error::{Doing, lock};
+use crate::model::image::{Image, ImageFile};
 
 #[derive(Default)]
-pub(super) struct State {
+pub(crate) struct State {
     /// By `sha256:…`.
     pub images: BTreeMap<String, Arc<Image>>,
     /// `repository:tag` and `repository@digest of the manifest` to id.
@@ -29,7 +29,7 @@ type UserOfImage = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
 pub(crate) struct Images {
     pub layers: Layers,
-    pub(super) state: Mutex<State>,
+    pub(crate) state: Mutex<State>,
     pub(super) store: Arc<Records>,
     /// Held for reading while layers are added or containers created, and for writing while unused layers are removed: a new layer
     /// has no image on record yet.
@@ -274,7 +274,7 @@ fn image_row(image: &Image) -> Result<Write> {
     })
 }
 
-pub(super) fn no_such_image(name: &str) -> Error {
+pub(crate) fn no_such_image(name: &str) -> Error {
     Error::not_found(format!("No such image: {name}"))
 }
 

@@ -6,21 +6,9 @@ use engine_types::{Error, Result};
 use crate::log::files::Limits;
 use crate::log::forward::driver::Driver;
 use crate::log::forward::drivers;
-use crate::log::options::Options;
+use crate::model::log_drivers::{LOG_DRIVERS, is_log_plugin};
+use crate::model::log_options::Options;
 use crate::size::{parse_decimal_size, parse_size};
-
-/// The log drivers, as `docker info` lists them.
-pub const LOG_DRIVERS: &[&str] = &[
-    "fluentd",
-    "gelf",
-    "journald",
-    "json-file",
-    "local",
-    "syslog",
-];
-
-/// Docker's other built-in drivers, whose names are not those of plugins.
-const UNSUPPORTED: &[&str] = &["awslogs", "etwlogs", "gcplogs", "logentries", "splunk"];
 
 /// Options of all drivers. Those with `cache` are for the files of drivers that send the log elsewhere.
 const GENERAL: &[&str] = &[
@@ -38,13 +26,6 @@ const GENERAL: &[&str] = &[
 ];
 /// Options of `json-file` and `local`.
 const FILES: &[&str] = &["compress", "max-file", "max-size"];
-
-/// Whether a log driver's name stands for a plugin.
-pub fn is_log_plugin(driver: &str) -> bool {
-    !matches!(driver, "" | "none")
-        && !LOG_DRIVERS.contains(&driver)
-        && !UNSUPPORTED.contains(&driver)
-}
 
 pub(crate) fn unknown_driver(driver: &str) -> String {
     format!("logger: no log driver named '{driver}' is registered")

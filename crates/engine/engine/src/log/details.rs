@@ -8,7 +8,7 @@ use engine_types::syntax::regexps;
 use engine_types::{Error, Result};
 use go_template::{Dialect, Value};
 
-use crate::log::options::Options;
+use crate::model::log_options::Options;
 use crate::model::record::Record;
 
 /// Maximum size of a tag in bytes. It goes with each message.

@@ -7,7 +7,6 @@ pub(crate) mod details;
 pub(crate) mod files;
 pub(crate) mod forward;
 pub(crate) mod line;
-pub(crate) mod options;
 pub(crate) mod reader;
 pub(crate) mod rotation;
 mod tail;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use engine_types::{PortMap, PortSet, Time, container, ports};
 use serde::{Deserialize, Serialize};
 
-use crate::log::options::Options;
+use crate::model::log_options::Options;
 use crate::model::mount::ContainerMount;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -7,8 +7,8 @@ use image_name::Reference;
 
 use crate::config::{Config, Defaults};
 use crate::container::validate::check_settings;
-use crate::image::file::ImageFile;
 use crate::log::config::check_log;
+use crate::model::image::ImageFile;
 use crate::model::record::Record;
 use crate::runtime::oci::Runtimes;
 use crate::runtime::programs::init_program;

@@ -31,10 +31,10 @@ pub struct PluginHost {
     /// By id.
     all: Arc<Mutex<BTreeMap<String, Arc<Installed>>>>,
     /// Held from the check that a name is free until its plugin is there.
-    pub(super) adding: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) adding: Arc<tokio::sync::Mutex<()>>,
 }
 
-pub(super) struct Installed {
+pub(crate) struct Installed {
     pub folder: PluginFolder,
     record: Mutex<PluginRecord>,
     /// Held during each change of the plugin.
@@ -42,7 +42,7 @@ pub(super) struct Installed {
 }
 
 /// The task that keeps an enabled plugin running.
-pub(super) struct Supervisor {
+pub(crate) struct Supervisor {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
@@ -88,7 +88,7 @@ impl PluginHost {
         Ok(host)
     }
 
-    pub(super) fn add(&self, record: PluginRecord) -> Arc<Installed> {
+    pub(crate) fn add(&self, record: PluginRecord) -> Arc<Installed> {
         let id = record.plugin.id.clone();
         self.publish(&record, State::Disabled);
         let installed = Arc::new(Installed {
@@ -100,17 +100,17 @@ impl PluginHost {
         installed
     }
 
-    pub(super) fn forget(&self, id: &str) {
+    pub(crate) fn forget(&self, id: &str) {
         lock(&self.all).remove(id);
         self.clients.set_managed(id, None);
     }
 
-    pub(super) fn all(&self) -> Vec<Arc<Installed>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Installed>> {
         lock(&self.all).values().cloned().collect()
     }
 
     /// Finds a plugin by its name, its id or the beginning of its id.
-    pub(super) fn find(&self, name: &str) -> Result<Arc<Installed>> {
+    pub(crate) fn find(&self, name: &str) -> Result<Arc<Installed>> {
         let id = self.clients.managed(name).map(|plugin| plugin.id);
         let id = id.as_deref().unwrap_or(name);
         let all = lock(&self.all);
@@ -126,7 +126,7 @@ impl PluginHost {
         }
     }
 
-    pub(super) fn publish(&self, record: &PluginRecord, state: State) {
+    pub(crate) fn publish(&self, record: &PluginRecord, state: State) {
         let engine = self.runtimes.config.load();
         let plugin = &record.plugin;
         let folder = PluginFolder::new(&engine.data_root, &plugin.id);
@@ -149,7 +149,7 @@ impl PluginHost {
     }
 
     /// Starts a plugin and stores it as enabled. If that fails, it stays disabled.
-    pub(super) async fn enable(
+    pub(crate) async fn enable(
         &self,
         installed: &Installed,
         record: PluginRecord,
@@ -173,7 +173,7 @@ impl PluginHost {
     }
 
     /// Ends a plugin, and unmounts its volumes.
-    pub(super) async fn stop(&self, installed: &Installed, supervisor: Option<Supervisor>) {
+    pub(crate) async fn stop(&self, installed: &Installed, supervisor: Option<Supervisor>) {
         if let Some(Supervisor { stop, task }) = supervisor {
             let _ = stop.send(());
             let _ = task.await;
@@ -265,7 +265,7 @@ impl PluginHost {
     }
 }
 
-pub(super) fn kinds(plugin: &Plugin) -> Vec<Kind> {
+pub(crate) fn kinds(plugin: &Plugin) -> Vec<Kind> {
     let capabilities = plugin.config.interface.capabilities();
     capabilities.filter_map(Kind::parse).collect()
 }

@@ -6,7 +6,7 @@ use engine_types::plugin::{Config, Plugin, Privilege, Settings};
 use engine_types::{Error, Result};
 
 /// Names and descriptions are Docker's, because clients show them and send them back.
-pub(super) fn privileges(config: &Config) -> Vec<Privilege> {
+pub(crate) fn privileges(config: &Config) -> Vec<Privilege> {
     let mut all = Vec::new();
     let mut add = |name: &str, description: &str, value: &[String]| {
         all.push(Privilege {
@@ -74,7 +74,7 @@ pub(super) fn privileges(config: &Config) -> Vec<Privilege> {
 }
 
 /// Fails unless the user has granted all that the plugin asks for. Its tag may have moved since the question.
-pub(super) fn check_privileges(config: &Config, granted: &[Privilege]) -> Result<()> {
+pub(crate) fn check_privileges(config: &Config, granted: &[Privilege]) -> Result<()> {
     fn pairs(privileges: &[Privilege]) -> BTreeSet<(&String, &String)> {
         let values = privileges.iter();
         values
@@ -92,7 +92,7 @@ pub(super) fn check_privileges(config: &Config, granted: &[Privilege]) -> Result
     }
 }
 
-pub(super) fn defaults(config: &Config) -> Settings {
+pub(crate) fn defaults(config: &Config) -> Settings {
     let variables = config.env.iter().flatten();
     let env = variables.filter_map(|v| Some(format!("{}={}", v.name, v.value.as_ref()?)));
     Settings {
@@ -104,7 +104,7 @@ pub(super) fn defaults(config: &Config) -> Settings {
 }
 
 /// Applies one argument of `docker plugin set`: `NAME=VALUE` or `NAME.FIELD=VALUE`. No error shows the value, which may be a secret.
-pub(super) fn set(plugin: &mut Plugin, assignment: &str) -> Result<()> {
+pub(crate) fn set(plugin: &mut Plugin, assignment: &str) -> Result<()> {
     let (key, value) = assignment.split_once('=').unwrap_or((assignment, ""));
     if key.is_empty() {
         return Err(Error::invalid(
@@ -168,7 +168,7 @@ pub(super) fn set(plugin: &mut Plugin, assignment: &str) -> Result<()> {
 
 /// Gives the new version of a plugin what the user has changed in the old one, as far as that is still settable. `original` is the
 /// old configuration without those changes.
-pub(super) fn carry_over(original: &Config, old: &Plugin, new: &mut Plugin) {
+pub(crate) fn carry_over(original: &Config, old: &Plugin, new: &mut Plugin) {
     let unchanged = defaults(original);
     let mut assignments = old.settings.env.clone();
     assignments.retain(|entry| !unchanged.env.contains(entry));

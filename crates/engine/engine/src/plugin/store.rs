@@ -97,7 +97,7 @@ impl PluginFolder {
     }
 
     /// Moves a complete folder here.
-    pub(super) fn install(&self, new: &Self) -> Result<()> {
+    pub(crate) fn install(&self, new: &Self) -> Result<()> {
         let what = format!("create {}", self.0.display());
         let parent = self.0.parent().unwrap_or(&self.0);
         disk::create_dirs(parent, 0o700).doing(&what)?;
@@ -106,7 +106,7 @@ impl PluginFolder {
     }
 
     /// Replaces all but the volumes. After a crash, the plugin is the old one or the new one.
-    pub(super) fn upgrade(&self, new: &Self) -> Result<()> {
+    pub(crate) fn upgrade(&self, new: &Self) -> Result<()> {
         self.finish_upgrade()?;
         Self(self.0.join(NEXT)).install(new)?;
         self.finish_upgrade()
@@ -166,7 +166,7 @@ impl PluginFolder {
     }
 
     /// Removes the plugin. It never enters another file system, and so leaves remote data alone.
-    pub(super) fn remove(&self) -> Result<()> {
+    pub(crate) fn remove(&self) -> Result<()> {
         let what = format!("remove {}", self.0.display());
         self.unmount_except(&[])?;
         disk::remove_file(&self.0.join(RECORD), PowerCut).doing(&what)?;

@@ -17,8 +17,8 @@ use tokio::sync::mpsc;
 use super::images::ImageStore;
 use crate::archive::chunks::{ChunkReader, ChunkWriter, Chunks};
 use crate::error::{Doing, blocking};
-use crate::image::file::ImageFile;
-use crate::image::pin::PinnedLayers;
+use crate::image_commands::pin::PinnedLayers;
+use crate::model::image::ImageFile;
 
 /// A low level, because a layer is compressed again for each node.
 const ZSTD_LEVEL: i32 = 1;

@@ -6,7 +6,7 @@ use engine_types::Result;
 use image_name::{Reference, repository};
 
 use super::images::ImageStore;
-use crate::image::pull::prefers_offline;
+use crate::image_commands::pull::prefers_offline;
 
 /// How long a registry may take to say that it has an image.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -11,10 +11,10 @@ use tokio::sync::OwnedRwLockReadGuard;
 
 use crate::archive::chunks::{ChunkReader, Chunks};
 use crate::engine::Engine;
-use crate::image::file::ImageFile;
-use crate::image::pin::PinnedLayers;
 use crate::image::store::Images;
 use crate::image::{load, save};
+use crate::image_commands::pin::PinnedLayers;
+use crate::model::image::ImageFile;
 
 /// A handle on the engine's images. The methods that read or write layers block.
 #[derive(Clone)]

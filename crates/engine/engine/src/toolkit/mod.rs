@@ -22,7 +22,7 @@ pub use self::images::{ImageStore, NamedImage};
 pub use self::restrictions::Restrictions;
 pub use self::sandbox::Sandbox;
 pub use crate::error::{Doing, blocking};
-pub use crate::image::transfer::progress;
+pub use crate::image_commands::transfer::progress;
 
 /// Parsers that the engine's own commands use too.
 pub mod syntax {

@@ -4,7 +4,6 @@ mod bind_disks;
 pub(crate) mod device;
 pub(crate) mod dockers_paths;
 pub(crate) mod fill;
-mod manage;
 pub(crate) mod mount_points;
 pub(crate) mod mount_request;
 mod mounting;

@@ -66,7 +66,7 @@ impl Volumes {
     }
 
     /// Takes a volume off the plugins' last lists.
-    pub(super) fn forget_listed(&self, name: &str) {
+    pub(crate) fn forget_listed(&self, name: &str) {
         for names in lock(&self.listed).values_mut() {
             names.remove(name);
         }

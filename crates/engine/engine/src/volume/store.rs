@@ -27,7 +27,7 @@ use crate::files::directory::set_mode;
 use crate::names;
 
 /// Label of volumes without a name from the user.
-pub(super) const ANONYMOUS: &str = "com.docker.volume.anonymous";
+pub(crate) const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
 /// Longer than a plugin may take to create a volume.
 const NAME_WAIT: std::time::Duration = std::time::Duration::from_secs(180);
@@ -46,7 +46,7 @@ pub(super) type Users = BTreeMap<String, BTreeMap<String, bool>>;
 
 pub(crate) struct Volumes {
     dir: PathBuf,
-    pub(super) events: Events,
+    pub(crate) events: Events,
     pub(super) plugins: Arc<Plugins>,
     /// Volumes that are being created or removed, by name. So a plugin that hangs holds up only the users of its own.
     names: PathLocks,
@@ -242,7 +242,7 @@ impl Volumes {
         }
     }
 
-    pub(super) fn get_local(&self, name: &str) -> Result<Volume> {
+    pub(crate) fn get_local(&self, name: &str) -> Result<Volume> {
         let folder = std::fs::metadata(self.dir.join(name));
         let made = folder.and_then(|metadata| metadata.modified());
         let made = made.ok().and_then(|time| time.try_into().ok());
@@ -261,7 +261,7 @@ impl Volumes {
         })
     }
 
-    pub(super) fn labels_and_options(
+    pub(crate) fn labels_and_options(
         &self,
         name: &str,
     ) -> Result<(Option<Labels>, Option<Labels>)> {
@@ -284,7 +284,7 @@ impl Volumes {
         }
     }
 
-    pub(super) fn exists(&self, name: &str) -> bool {
+    pub(crate) fn exists(&self, name: &str) -> bool {
         device::is_mounted(&self.data(name)).is_ok()
     }
 
@@ -310,7 +310,7 @@ impl Volumes {
         Ok(volumes.collect())
     }
 
-    pub(super) fn local_names(&self) -> Result<Vec<String>> {
+    pub(crate) fn local_names(&self) -> Result<Vec<String>> {
         let mut names = self.folders()?;
         names.retain(|name| self.exists(name));
         Ok(names)

@@ -4,7 +4,7 @@ use engine_types::Result;
 
 use crate::log::forward::driver::Driver;
 use crate::log::forward::{fluentd, gelf, journald, syslog};
-use crate::log::options::Options;
+use crate::model::log_options::Options;
 
 /// Checks the options of a driver. `None` for plugins, and for drivers that only keep the log in files.
 pub(crate) fn find(name: &str, options: Options<'_>) -> Result<Option<Driver>> {

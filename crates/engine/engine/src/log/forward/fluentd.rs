@@ -14,7 +14,7 @@ use crate::log::forward::driver::{Driver, Encode};
 use crate::log::forward::message::Message;
 use crate::log::forward::receiver::{Address, Packets};
 use crate::log::forward::tls::client_config;
-use crate::log::options::Options;
+use crate::model::log_options::Options;
 use crate::size::parse_size;
 
 pub(crate) const OPTIONS: &[&str] = &[

@@ -14,7 +14,7 @@ use crate::log::forward::address::{host_and_port, split_scheme};
 use crate::log::forward::driver::{Driver, Encode};
 use crate::log::forward::message::Message;
 use crate::log::forward::receiver::{Address, Packets};
-use crate::log::options::Options;
+use crate::model::log_options::Options;
 
 pub(crate) const OPTIONS: &[&str] = &[
     "gelf-address",

@@ -5,10 +5,10 @@ use image_name::{Reference, canonical};
 use registry::{Credentials, Found, Manifest, Platform};
 use serde_json::{Value, json};
 
-use super::file::ImageFile;
-use super::load::JSON_LIMIT;
 use crate::engine::Engine;
 use crate::error::Doing;
+use crate::image::load::JSON_LIMIT;
+use crate::model::image::ImageFile;
 
 impl Engine {
     /// Checks a user's password. Returns a token that can take its place, or an empty text.

@@ -13,11 +13,11 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
 use super::blobs::{self, Blob};
-use super::report::Report;
 use super::transfer::{Progress, progress};
 use crate::archive::chunks::ChunkWriter;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
+use crate::image::report::Report;
 
 const CONFIG_TYPE: &str = "application/vnd.docker.container.image.v1+json";
 pub(crate) const LAYER_TYPE: &str = "application/vnd.docker.image.rootfs.diff.tar.gzip";

@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use super::blobs::{self, Blob};
-use super::file::ImageFile;
-use super::load::JSON_LIMIT;
-use super::report::Report;
 use super::transfer::Progress;
 use crate::engine::Engine;
+use crate::image::load::JSON_LIMIT;
+use crate::image::report::Report;
+use crate::model::image::ImageFile;
 
 /// Limit for the manifests that are fetched below an index.
 const MANIFESTS: usize = 16;
@@ -259,7 +259,7 @@ impl Pull<'_> {
             return Err(invalid(&"its layers are not those of the manifest"));
         }
         let inner = &self.engine.inner;
-        inner.downloads.remove_old(super::download::KEPT);
+        inner.downloads.remove_old(crate::image::download::KEPT);
         let mut seen = BTreeSet::new();
         let mut missing = Vec::new();
         for (layer, diff_id) in layers.iter().zip(&diff_ids) {

@@ -7,10 +7,10 @@ use engine_types::plugin::Plugin;
 use engine_types::{Error, Filters, Result};
 use plugin_client::{Kind, Plugins, State};
 
-use super::host::{Installed, Supervisor, kinds};
-use super::settings;
 use crate::engine::Engine;
 use crate::error::blocking;
+use crate::plugin::host::{Installed, Supervisor, kinds};
+use crate::plugin::settings;
 
 /// Kinds of plugins that Docker calls, and this engine does not.
 const UNSUPPORTED: [&str; 5] = [
@@ -143,7 +143,10 @@ impl Engine {
     }
 
     /// Returns the record of a plugin whose lock the caller has just got, unless it was removed meanwhile.
-    pub(super) fn current(&self, installed: &Installed) -> Result<super::store::PluginRecord> {
+    pub(super) fn current(
+        &self,
+        installed: &Installed,
+    ) -> Result<crate::plugin::store::PluginRecord> {
         let record = installed.record();
         self.inner.plugins.find(&record.plugin.id)?;
         Ok(record)

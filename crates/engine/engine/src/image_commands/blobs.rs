@@ -9,7 +9,7 @@ use std::sync::Mutex;
 
 use serde::{Deserialize, Serialize};
 
-use super::layers::Layers;
+use crate::image::layers::Layers;
 
 /// Entries that are kept for each layer.
 const LIMIT: usize = 20;

@@ -14,8 +14,6 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
 use super::push::CONFIG_TYPE;
-use super::settings;
-use super::store::{PluginFolder, PluginRecord};
 use crate::archive::chunks::{ChunkReader, Chunks};
 use crate::archive::{compression, flatten, pack, unpack};
 use crate::engine::Engine;
@@ -23,9 +21,11 @@ use crate::error::{Doing, blocking};
 use crate::files::directory::{TempFolder, set_mode};
 use crate::files::node::Node;
 use crate::files::root::Root;
-use crate::image::pull::for_platform;
 use crate::image::report::Report;
-use crate::image::transfer::{Progress, progress};
+use crate::image_commands::pull::for_platform;
+use crate::image_commands::transfer::{Progress, progress};
+use crate::plugin::settings;
+use crate::plugin::store::{PluginFolder, PluginRecord};
 
 /// Maximum size of a plugin's configuration.
 const CONFIG_LIMIT: u32 = 1 << 20;

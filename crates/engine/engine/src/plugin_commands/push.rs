@@ -9,13 +9,13 @@ use registry::{Access, Credentials, Descriptor, Repository};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::store::{PluginFolder, PluginRecord};
 use crate::archive::chunks::ChunkWriter;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
-use crate::image::push::{LAYER_TYPE, manifest, with_retries};
 use crate::image::report::Report;
-use crate::image::transfer::{Progress, progress};
+use crate::image_commands::push::{LAYER_TYPE, manifest, with_retries};
+use crate::image_commands::transfer::{Progress, progress};
+use crate::plugin::store::{PluginFolder, PluginRecord};
 
 pub(super) const CONFIG_TYPE: &str = "application/vnd.docker.plugin.v1+json";
 

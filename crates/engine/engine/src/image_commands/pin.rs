@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use engine_types::Result;
 
-use super::file::Image;
-use super::store::no_such_image;
 use crate::engine::Engine;
 use crate::error::lock;
+use crate::image::store::no_such_image;
+use crate::model::image::Image;
 
 /// Keeps the layers of some images until it is dropped. It holds no lock, so other layers can be
 /// removed however slow the reader is.

@@ -6,12 +6,12 @@ use std::path::Path;
 use engine_types::volume::{CreateRequest, ListResponse, PruneReport, Volume};
 use engine_types::{Error, ErrorKind, Filters, Result};
 
-use super::store::{ANONYMOUS, check};
 use crate::engine::{Engine, Inner};
 use crate::error::{blocking, wait};
 use crate::files::directory::has_entries;
 use crate::files::tree;
 use crate::model::mount::ContainerMount;
+use crate::volume::store::{ANONYMOUS, check};
 
 impl Inner {
     /// Ids of the containers that have a volume or are being created with it.

@@ -8,13 +8,13 @@ use registry::Platform;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::load;
 use super::pin::PinnedLayers;
-use super::save;
 use crate::archive::chunks::{ChunkReader, ChunkWriter, Chunks};
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
 use crate::files::directory::TempFolder;
+use crate::image::load;
+use crate::image::save;
 
 /// Progress messages in Docker's JSON (`{"status":…}`). An error ends the stream.
 pub type Progress = mpsc::Receiver<Result<serde_json::Value>>;

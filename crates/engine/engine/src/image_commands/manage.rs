@@ -11,11 +11,11 @@ use registry::Platform;
 use serde_json::{Value, json};
 use tokio::sync::RwLockWriteGuard;
 
-use super::file::{Image, ImageFile};
-use super::reference_filter::ReferenceFilter;
-use super::remove::{User, deleted};
 use crate::engine::Engine;
 use crate::error::blocking;
+use crate::image::reference_filter::ReferenceFilter;
+use crate::image::remove::{User, deleted};
+use crate::model::image::{Image, ImageFile};
 
 const SWEEP_RETRY: Duration = Duration::from_millis(250);
 
