@@ -16,7 +16,7 @@
 //! | directory or file | contains |
 //! |---|---|
 //! | `model` | plain data: networks, sandboxes, endpoints, ports, services |
-//! | `driver.rs`, `plugin/client.rs` | what network drivers and plugins have to implement |
+//! | `driver.rs`, `plugin_interface.rs` | what network drivers and plugins have to implement |
 //! | `control_plane.rs` | the interface to whatever manages networks that several hosts share |
 //! | `state` | this host's state in memory, and queries that need no I/O |
 //! | `desired` | the rows that follow from the state |
@@ -65,6 +65,7 @@ pub mod model;
 mod name_policy;
 mod network;
 pub mod plugin;
+mod plugin_interface;
 mod policies;
 pub mod ports;
 mod resolv_conf;

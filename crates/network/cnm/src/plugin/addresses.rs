@@ -7,11 +7,11 @@ use engine_types::network::EndpointSettings;
 use engine_types::{Error, Result};
 use netstate::Mac;
 
-use super::client::{AddressRequest, IpamPlugin, PoolRequest, Purpose};
 use super::lookup::ipam_plugin;
 use crate::context::Context;
 use crate::endpoint_settings::static_addresses;
 use crate::model::{GivenAddresses, Network, Sandbox, interface_options};
+use crate::plugin_interface::{AddressRequest, IpamPlugin, PoolRequest, Purpose};
 
 /// Requests an address of each family that the network has. Returns `None` if no plugin allocates its addresses.
 pub(crate) async fn request_addresses(

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use engine_types::{Error, Result};
 
 use super::addresses::release_addresses;
-use super::client::{Answer, Assigned, NetworkPlugin};
 use super::lookup::network_plugin;
 use crate::context::Context;
 use crate::driver::Gateway;
 use crate::model::{Endpoint, Network, Sandbox, interface_options};
+use crate::plugin_interface::{Answer, Assigned, NetworkPlugin};
 use crate::state::State;
 use crate::store::SANDBOXES;
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use engine_types::Result;
 
-use super::client::{IpamPlugin, NetworkPlugin, Plugins};
 use crate::context::Context;
 use crate::model::Network;
+use crate::plugin_interface::{IpamPlugin, NetworkPlugin, Plugins};
 use crate::state::driver_not_found;
 
 fn plugins(context: &Context, name: &str) -> Result<Arc<dyn Plugins>> {

@@ -5,18 +5,17 @@
 //! network that has no plugin.
 
 mod addresses;
-mod client;
 mod endpoints;
 mod lookup;
 mod networks;
 mod nodes;
 
-pub(crate) use addresses::{
-    release_addresses, release_difference, replay_requests, request_addresses,
-};
-pub use client::{
+pub use crate::plugin_interface::{
     AddressRequest, Answer, Assigned, GivenPool, IpamPlugin, NetworkPlugin, Node, Plugins,
     PoolRequest, Purpose,
+};
+pub(crate) use addresses::{
+    release_addresses, release_difference, replay_requests, request_addresses,
 };
 pub(crate) use endpoints::{
     change_gateway, join_new, leave_removed, needs_gateway_bridge, remove_unfinished,

@@ -6,10 +6,10 @@ use engine_types::network::IPAMConfig;
 use engine_types::{Error, ErrorKind, Result};
 use ipnet::IpNet;
 
-use super::client::{AddressRequest, IpamPlugin, PoolRequest, Purpose};
 use super::lookup::{ipam_plugin, network_plugin};
 use crate::context::Context;
 use crate::model::{Network, Pool, Scope};
+use crate::plugin_interface::{AddressRequest, IpamPlugin, PoolRequest, Purpose};
 
 /// Returns for IPv4 and IPv6 whether the network's plugin needs no gateway address.
 pub(crate) async fn skips_gateway(context: &Context, network: &Network) -> Result<(bool, bool)> {

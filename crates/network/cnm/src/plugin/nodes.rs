@@ -6,9 +6,9 @@ use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::client::Node;
 use super::lookup::find_network_plugin;
 use crate::context::Context;
+use crate::plugin_interface::Node;
 
 /// Tells plugins about changes whenever `changed` is notified. Each plugin has a task of its own, which holds up no other.
 pub(crate) async fn follow_nodes(context: Weak<Context>, changed: Arc<Notify>) {

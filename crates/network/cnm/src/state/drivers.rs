@@ -5,7 +5,7 @@ use engine_types::{Error, Result};
 
 use crate::driver::Driver;
 use crate::model::Scope;
-use crate::plugin::Plugins;
+use crate::plugin_interface::Plugins;
 
 /// Network drivers by name: the built-in ones, and those of plugins that networks use.
 pub(crate) struct Drivers {

@@ -8,7 +8,7 @@ use peers::{RemoteEndpoint, RemoteHost};
 
 use super::State;
 use crate::model::Network;
-use crate::plugin::Node;
+use crate::plugin_interface::Node;
 
 impl State {
     /// The peer on another host behind which an address is.
