@@ -93,6 +93,7 @@ mod own_address;
 mod path_mtu;
 mod preview;
 mod reconciler;
+mod relay_probes;
 mod rendezvous;
 mod report;
 mod route_lookup;
@@ -121,7 +122,7 @@ pub use docker_leftovers::{docker_leftovers, release_docker_bridges, remove_dock
 pub use error::Error;
 pub use features::{Feature, missing_features, missing_modules};
 pub use handle::{Config, NetState};
-pub use host_firewall::{HostFirewall, RELAY_PROBES, clear_host_firewall, iptables};
+pub use host_firewall::{HostFirewall, clear_host_firewall, iptables};
 pub use host_interfaces::{HostAddress, HostInterface, default_route_links, host_interfaces};
 pub use interface::{KernelNetwork, run_in};
 pub use localnet::LOOPBACK_REPLY_MARK;
@@ -134,6 +135,7 @@ pub use nftables::trace::Trace;
 pub use own_address::{ADDRESS_CHECK, address_change, has_address};
 pub use path_mtu::flush_path_mtus;
 pub use preview::{host_tables, preview};
+pub use relay_probes::RELAY_PROBES;
 pub use rendezvous::assign_slots;
 pub use report::{
     Comparison, Difference, FastPathUse, Fault, FoundLink, PROBE_TOS, RecentTraffic, SeenFlow,

@@ -10,15 +10,10 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv6Addr;
 
-use ipnet::Ipv6Net;
 use subprocess::firewall::Iptables;
 
-/// The first packets of relayed IPv6 clients pass the forward hook with a destination in this prefix, which ends with the IPv4 address
-/// of their container. It is a part of the prefix for packets that are to be discarded (RFC 6666).
-pub const RELAY_PROBES: Ipv6Net =
-    Ipv6Net::new_assert(Ipv6Addr::new(0x100, 0, 0, 0, 0, 6, 0, 0), 96);
+use crate::relay_probes::RELAY_PROBES;
 
 const USER: &str = "DOCKER-USER";
 const OURS: &str = "PONTOON-FORWARD";

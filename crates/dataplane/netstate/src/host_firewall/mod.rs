@@ -18,7 +18,6 @@ use std::io;
 
 use subprocess::firewall::Iptables;
 
-pub use iptables::RELAY_PROBES;
 pub use keeper::HostFirewall;
 pub(crate) use keeper::{Keeper, PendingUpdate};
 

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use ipnet::Ipv6Net;
 
-use super::iptables::{RELAY_PROBES, drops_by_default, is_catch_all, rules};
+use super::iptables::{drops_by_default, is_catch_all, rules};
+use crate::relay_probes::RELAY_PROBES;
 
 const FORWARD: &str = "FORWARD";
 /// The chains of `iptables` for the administrator's own rules, each with its name in `ip6tables`.
