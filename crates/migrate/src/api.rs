@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::planner::inventory::{
+use crate::inventory::{
     Container, Endpoint, Image, Inventory, Mount, Network, Plugin, Port, Volume,
 };
 use crate::request::Host;

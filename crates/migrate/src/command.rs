@@ -4,14 +4,14 @@ use std::fs::File;
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::data::folders::{exists, is_same_file};
 use crate::data::relocation;
 use crate::engines::Engines;
+use crate::folders::{exists, is_same_file};
+use crate::inventory::{Inventory, Kind, Side};
 use crate::journal::{Journal, Move, Stage};
 use crate::locate;
 use crate::plan::{Object, Plan};
 use crate::planner::Planner;
-use crate::planner::inventory::{Inventory, Kind, Side};
 use crate::request::{Host, Request, progress};
 use crate::roots::Roots;
 use crate::survey::{self, Survey};

@@ -10,7 +10,7 @@ use futures_util::StreamExt as _;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::api::Api;
-use crate::planner::inventory::{Inventory, Side};
+use crate::inventory::{Inventory, Side};
 use crate::planner::order;
 use crate::request::{Host, Request, progress, warn_on_error};
 use crate::roots::Roots;

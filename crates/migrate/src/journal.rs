@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result, bail};
 use disk::Survives;
 use serde::{Deserialize, Serialize};
 
+use crate::inventory::{Inventory, Key, Kind, Side};
 use crate::planner::compare;
-use crate::planner::inventory::{Inventory, Key, Kind, Side};
 use crate::roots::Roots;
 
 const FILE: &str = "migration.json";

@@ -11,20 +11,23 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `planner` | the core without I/O: two inventories to a plan, and the comparison afterwards |
+//! | `inventory`, `planner` | the core without I/O: two inventories to a plan, and the comparison afterwards |
 //! | `engines`, `api`, `units`, `restore` | ask, stop and start the engines and their containers |
-//! | `locate`, `docker`, `stored` | find and read the engines' files |
+//! | `locate`, `docker`, `convert`, `stored` | find, read and convert the engines' files |
 //! | `survey` | finds obstacles, and the space that the move needs |
-//! | `data`, `node` | move the files and the swarm's node; each step sees by itself whether it is done |
+//! | `data`, `node`, `folders` | move the files and the swarm's node; each step sees by itself whether it is done |
 //! | `journal`, `switch` | the stages of a move, its way back, and its continuation after an interruption |
 
 #![forbid(unsafe_code)]
 
 mod api;
 mod command;
+mod convert;
 mod data;
 mod docker;
 mod engines;
+mod folders;
+mod inventory;
 mod journal;
 mod locate;
 mod node;
@@ -42,9 +45,9 @@ pub use command::run;
 pub use data::relocation::guard_earlier_move;
 #[cfg(feature = "fuzzing")]
 pub use docker::fuzzing;
+pub use inventory::{Selector, Side};
 pub use journal::Journal;
 pub use plan::Plan;
-pub use planner::inventory::{Selector, Side};
 pub use request::{Dockerd, Host, Request, StoreKind};
 pub use stored::has_docker_volumes;
 pub use units::are_installed as has_units;

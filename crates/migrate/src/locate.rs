@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result, bail};
 use engine_types::system::Info;
 
 use crate::api::Api;
-use crate::data::folders::is_same_file;
 use crate::docker::{self, Overlay2, Store, Stores};
+use crate::folders::is_same_file;
 use crate::request::{Host, Request, StoreKind};
 use crate::roots::Roots;
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
+use crate::inventory::{Selector, Side};
 use crate::plan::Plan;
-use crate::planner::inventory::{Selector, Side};
 
 pub struct Request {
     pub to: Side,

@@ -8,8 +8,8 @@ use engine_types::container::InspectResponse;
 
 use crate::api::Api;
 use crate::engines::Engines;
+use crate::inventory::{Container, Inventory, Side};
 use crate::journal::Move;
-use crate::planner::inventory::{Container, Inventory, Side};
 use crate::planner::order;
 use crate::request::{Host, Slow, progress};
 

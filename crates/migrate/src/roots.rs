@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use crate::data::folders::{exists, is_same_mount};
 use crate::docker::{self, Store, Stores};
+use crate::folders::{exists, is_same_mount};
+use crate::inventory::Side;
 use crate::node::DataRoots;
-use crate::planner::inventory::Side;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -7,12 +7,10 @@ use anyhow::Result;
 use engine::offline::{self, Record, Store};
 use engine_types::id::short;
 
-use crate::data::folders::exists;
-use crate::data::{networks, record};
+use crate::convert::{networks, record};
 use crate::docker;
-use crate::planner::inventory::{
-    Container, Endpoint, Image, Inventory, Mount, Plugin, Side, Volume,
-};
+use crate::folders::exists;
+use crate::inventory::{Container, Endpoint, Image, Inventory, Mount, Plugin, Side, Volume};
 use crate::roots::Roots;
 
 pub fn has_docker_volumes(root: &Path) -> bool {

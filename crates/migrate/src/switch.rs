@@ -3,12 +3,13 @@
 
 use anyhow::{Result, anyhow, bail};
 
+use crate::convert::networks;
+use crate::data;
 use crate::data::reserve::Reserve;
-use crate::data::{self, networks};
 use crate::engines::Engines;
+use crate::inventory::Side;
 use crate::journal::{Journal, Move, Stage};
 use crate::planner::compare::{addition, change, removal};
-use crate::planner::inventory::Side;
 use crate::request::{Host, progress, tolerate, warn_on_error};
 use crate::restore::restore;
 use crate::units;

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use subprocess::Call;
 use subprocess::systemctl::{self, property};
 
-use crate::planner::inventory::Side;
+use crate::inventory::Side;
 
 const LOCAL: &str = "/etc/systemd/system";
 const DOCKERS_PLACE: &str = include_str!("../../../packaging/host/dockers-place.sh");

@@ -6,11 +6,12 @@ use anyhow::{Context as _, Result, bail};
 use engine::offline::{Layer, Record, Store, remove_dir};
 use rustix::mount::{UnmountFlags, unmount};
 
-use super::folders::{create_dir, exists, finish_transfer, rename, transfer};
-use super::{dockers_record, logs, record};
+use super::{dockers_record, logs};
+use crate::convert::record;
 use crate::docker;
+use crate::folders::{create_dir, exists, finish_transfer, rename, transfer};
+use crate::inventory::{Container, Inventory, Key, Kind, Side};
 use crate::journal::{Journal, Move};
-use crate::planner::inventory::{Container, Inventory, Key, Kind, Side};
 use crate::request::{progress, tolerate};
 use crate::roots::Roots;
 

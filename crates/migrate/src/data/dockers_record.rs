@@ -7,9 +7,9 @@ use anyhow::{Context as _, Result};
 use engine::offline::{Record, parse_link};
 use serde_json::{Map, Value, json};
 
-use super::folders::write;
-use super::record;
+use crate::convert::record;
 use crate::docker::{self, Container};
+use crate::folders::write;
 
 type Fields = Map<String, Value>;
 

@@ -12,9 +12,9 @@ use engine::offline::{LayerTar, Store, TarPart, has_layer};
 use flate2::read::MultiGzDecoder;
 use serde::Deserialize;
 
-use super::folders;
 use crate::docker::{Layer, Tar};
-use crate::planner::inventory::Inventory;
+use crate::folders;
+use crate::inventory::Inventory;
 use crate::request::progress;
 use crate::roots::Roots;
 

@@ -9,9 +9,9 @@ use anyhow::{Context as _, Result};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use super::folders::create_dir;
 use super::log_formats::{Format, is_compressed};
 use crate::docker::Container;
+use crate::folders::create_dir;
 
 /// The length of a record that a crash may have torn. A longer rest is not ours to cut off.
 const TORN_RECORD: u64 = 128 << 10;

@@ -15,13 +15,10 @@
 
 mod containers;
 mod dockers_record;
-pub mod folders;
 pub mod images;
 mod log_formats;
 pub mod logs;
-pub mod networks;
 pub mod plugins;
-pub mod record;
 pub mod relocation;
 pub mod reserve;
 mod volumes;
@@ -30,8 +27,10 @@ use anyhow::Result;
 use engine::offline::{self, Store};
 
 pub use self::containers::hold;
+use crate::convert::networks;
+use crate::folders;
+use crate::inventory::{Kind, Side};
 use crate::journal::{Journal, Move};
-use crate::planner::inventory::{Kind, Side};
 use crate::roots::Roots;
 
 pub async fn to_pontoon(roots: &Roots, current: &Move) -> Result<()> {

@@ -12,9 +12,9 @@ use engine::offline::{PluginFolder, remove_dir};
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::folders::{create_dir, exists, finish_transfers, link, rename, transfer};
 use crate::docker::{self, Plugin};
-use crate::planner::inventory::Side;
+use crate::folders::{create_dir, exists, finish_transfers, link, rename, transfer};
+use crate::inventory::Side;
 use crate::request::progress;
 use crate::roots::Roots;
 

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
-use super::folders::{
+use crate::folders::{
     create_dir, exists, finish_transfer, is_empty, is_same_mount, remove_link, symlink, transfer,
 };
-use crate::planner::inventory::Side;
+use crate::inventory::Side;
 use crate::request::Request;
 use crate::roots::Roots;
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::planner::inventory::Inventory;
+use crate::inventory::Inventory;
 use crate::roots::Roots;
 
 /// A file in each data root, which is removed when this is dropped.

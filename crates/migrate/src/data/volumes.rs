@@ -8,12 +8,12 @@ use engine::offline::{
     VOLUME_DRIVER, VOLUME_LABELS, VOLUME_OPTIONS, check_volume_name, remove_dir,
 };
 
-use super::folders::{
+use crate::docker;
+use crate::folders::{
     create_dir, exists, finish_transfers, is_same_file, is_same_mount, remove_link, rename,
     symlink, transfer, write,
 };
-use crate::docker;
-use crate::planner::inventory::{Inventory, Key, Kind, Volume};
+use crate::inventory::{Inventory, Key, Kind, Volume};
 use crate::request::progress;
 use crate::roots::Roots;
 

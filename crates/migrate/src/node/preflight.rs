@@ -10,7 +10,7 @@ use swarm::ca::Identity;
 
 use super::files::{is_member, load_identity};
 use super::{DataRoots, MOVED_AWAY, Node, Plan, SWARM, addresses, manager_log};
-use crate::data::folders::is_same_mount;
+use crate::folders::is_same_mount;
 use swarm_node::state_file;
 
 impl DataRoots {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use engine::offline::check_volume_name;
 
-use super::inventory::{Container, Inventory, Volume};
+use crate::inventory::{Container, Inventory, Volume};
 
 /// Lists what `found` lacks of `expected`, or has in another form. With `is_exact`, the addresses
 /// and ports that the engine chose have to be the same too, and so have the volumes' labels.

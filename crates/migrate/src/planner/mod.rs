@@ -1,14 +1,13 @@
 //! Turns the inventories of two engines into a plan. Does no I/O.
 
 pub mod compare;
-pub mod inventory;
 pub mod order;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::inventory::{Container, Inventory, Key, Kind, Named, Selector, Side};
+use crate::inventory::{self, Container, Inventory, Key, Kind, Named, Selector, Side};
 use crate::plan::{Object, Plan};
 
 /// The reasons why objects cannot move, each with its remedy.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::inventory::{Container, Inventory};
+use crate::inventory::{Container, Inventory};
 
 /// Groups the containers that run so that each needs only containers of earlier groups.
 pub fn groups(inventory: &Inventory) -> Vec<Vec<&Container>> {

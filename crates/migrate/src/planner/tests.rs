@@ -1,8 +1,8 @@
 use proptest::prelude::*;
 
 use super::compare::{change, differences};
-use super::inventory::{Endpoint, Image, Mount, Network, Plugin, Port, Volume};
 use super::*;
+use crate::inventory::{Endpoint, Image, Mount, Network, Plugin, Port, Volume};
 
 type Edit = fn(&mut Inventory);
 

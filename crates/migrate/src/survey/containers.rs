@@ -6,11 +6,12 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use engine::offline::check_container;
 
 use super::findings::Survey;
-use crate::data::folders::{exists, is_empty, is_same_file, is_same_mount};
-use crate::data::{logs, record};
+use crate::convert::record;
+use crate::data::logs;
 use crate::docker;
+use crate::folders::{exists, is_empty, is_same_file, is_same_mount};
+use crate::inventory::{Container, Kind};
 use crate::plan::Object;
-use crate::planner::inventory::{Container, Kind};
 use crate::request::Slow;
 
 pub fn check(survey: &mut Survey<'_>) -> Result<()> {

@@ -7,10 +7,10 @@ use engine::offline::Layer;
 
 use super::space::Space;
 use crate::docker::Stores;
+use crate::inventory::{Inventory, Kind};
 use crate::journal::Move;
 use crate::plan::Plan;
 use crate::planner::Obstacles;
-use crate::planner::inventory::{Inventory, Kind};
 use crate::request::Request;
 use crate::roots::Roots;
 

@@ -3,8 +3,8 @@
 use anyhow::Result;
 
 use crate::engines::Engines;
+use crate::inventory::Side;
 use crate::plan::Plan;
-use crate::planner::inventory::Side;
 use crate::request::Host;
 use crate::units;
 

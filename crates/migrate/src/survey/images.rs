@@ -8,10 +8,10 @@ use engine::offline::{check_image, familiar_name, has_layer, tar_size};
 
 use super::findings::Survey;
 use super::space::BLOCK;
-use crate::data::folders::is_same_mount;
 use crate::data::images::tar_parts;
 use crate::docker::{Layer, Tar};
-use crate::planner::inventory::{Image, Kind};
+use crate::folders::is_same_mount;
+use crate::inventory::{Image, Kind};
 use crate::request::Slow;
 
 const REMEDY: &str = "remove it, and pull or build it again";

@@ -11,10 +11,10 @@ pub mod volumes;
 use anyhow::Result;
 
 pub use self::findings::Survey;
-use crate::data::networks;
+use crate::convert::networks;
 use crate::data::reserve::Reserve;
+use crate::inventory::{Kind, Side};
 use crate::planner::Obstacles;
-use crate::planner::inventory::{Kind, Side};
 
 /// Returns the obstacles of single objects, and adds all other findings to the plan.
 pub fn run(mut survey: Survey<'_>) -> Result<Obstacles> {

@@ -9,10 +9,10 @@ use rustix::fs::CWD;
 use rustix::mount::{OpenTreeFlags, open_tree};
 
 use super::findings::Survey;
-use crate::data::folders::{exists, is_same_mount};
 use crate::data::plugins::foreign_part;
 use crate::docker::{self, Plugin};
-use crate::planner::inventory::{Kind, Side};
+use crate::folders::{exists, is_same_mount};
+use crate::inventory::{Kind, Side};
 
 /// The capabilities of the plugins that Pontoon can use.
 const SUPPORTED: [&str; 5] = [

@@ -7,8 +7,8 @@ use engine::offline::{Layer, check_volume};
 
 use super::findings::{Survey, mount_points};
 use super::space::BLOCK;
-use crate::data::folders::{exists, is_empty, is_same_file, is_same_mount};
-use crate::planner::inventory::{Inventory, Kind, Volume};
+use crate::folders::{exists, is_empty, is_same_file, is_same_mount};
+use crate::inventory::{Inventory, Kind, Volume};
 use crate::roots::Roots;
 
 /// Whether renaming the volumes would take one from its disk, or from the path that `fstab` or a

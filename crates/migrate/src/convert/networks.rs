@@ -7,7 +7,7 @@ use cnm::model::{Network, Pool, Scope, is_predefined};
 use engine_types::network::{IPAM, IPAMConfig};
 
 use crate::docker::{self, Subnet};
-use crate::planner::inventory::{self, Inventory};
+use crate::inventory::{self, Inventory};
 use crate::roots::Roots;
 
 pub fn dockers(roots: &Roots) -> Result<Vec<Network>> {

@@ -8,7 +8,7 @@ use engine_types::network::EndpointSettings;
 use engine_types::{Error, PortMap, id};
 
 use crate::docker;
-use crate::planner::inventory::{Container, Inventory};
+use crate::inventory::{Container, Inventory};
 
 /// Compose creates a container again if this label differs from the id of its image.
 const COMPOSE_IMAGE: &str = "com.docker.compose.image";

@@ -1,0 +1,4 @@
+//! Turns Docker's records into Pontoon's.
+
+pub mod networks;
+pub mod record;
