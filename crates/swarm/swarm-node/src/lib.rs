@@ -13,8 +13,8 @@
 //!
 //! | module | contains |
 //! |---|---|
-//! | `node`, `membership` | [`Cluster`], and how this node starts, joins and leaves a swarm |
-//! | `api`, `convert` | the swarm part of the Engine API: requests to the managers, and their objects as Docker's JSON |
+//! | `node`, `membership`, `state_file` | [`Cluster`], and how this node starts, joins and leaves a swarm |
+//! | `api`, `convert`, `events` | the swarm part of the Engine API: requests to the managers, and their objects as Docker's JSON |
 //! | `discovery` | forms a swarm through a key-value store |
 //! | `remote` | a manager's requests to the nodes' engines, the index of what they hold, and moves of new volumes |
 //! | `tasks` | runs the tasks that the managers assign to this node |
@@ -46,6 +46,7 @@ mod convert;
 pub mod discovery;
 mod encryption;
 mod errors;
+mod events;
 mod images;
 mod labels;
 mod membership;
@@ -53,6 +54,7 @@ mod node;
 mod peer_exchange;
 mod plugins;
 pub mod remote;
+pub mod state_file;
 mod tasks;
 
 pub use addresses::source_address;
@@ -62,7 +64,6 @@ pub use config::Config;
 pub use convert::generic_resources;
 pub use encryption::{Tunnels, encrypt_tunnels};
 pub use membership::metrics::{Metrics, Objects};
-pub use membership::state_file;
 pub use node::Cluster;
 pub use placement::NodeEngine;
 pub use plugins::Plugins;

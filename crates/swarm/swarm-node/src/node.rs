@@ -17,7 +17,7 @@ use crate::anywhere::{Anywhere, Paths};
 use crate::config::Config;
 use crate::encryption::StatusRequest;
 use crate::errors;
-use crate::membership::state_file;
+use crate::state_file;
 use crate::tasks::NodeContext;
 
 /// The swarm commands of the Engine API. `membership` has those about this node, `api` those that a manager answers.

@@ -4,9 +4,9 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::ca::certificate::Leaf;
 use crate::ca::root::{DEFAULT_EXPIRY, Request, RootCa};
 use crate::ca::{Error, WORKER};
+use crate::certificate::Leaf;
 use crate::tls::Credentials;
 
 /// Formats a number as in join tokens.

@@ -18,7 +18,7 @@
 //! # A call to a manager
 //!
 //! 1. `manager/connections.rs` limits the connections to port 2377.
-//! 2. `manager/gate.rs` checks forwarder, origin and blacklist, and `manager/access.rs` the role.
+//! 2. `manager/gate.rs` checks forwarder, origin and blacklist, and `replica/access.rs` the role.
 //! 3. `manager/leadership.rs` forwards to the leader what only it can answer.
 //! 4. `leader/control_service/` changes the store, which takes a quorum of the managers.
 #![forbid(unsafe_code)]
@@ -27,6 +27,7 @@ pub mod agent;
 mod allocator;
 pub mod anywhere;
 pub mod ca;
+mod certificate;
 mod constraint;
 pub mod control;
 pub mod engine_stream;
@@ -44,6 +45,7 @@ mod orchestrator;
 mod pass;
 pub mod plugins;
 pub mod records;
+mod replica;
 mod rpc;
 mod scheduler;
 pub mod template;

@@ -1,9 +1,7 @@
-//! The commands that a manager answers from the swarm's store: `docker swarm`, `node`, `service`, `secret` and `config`, and the
-//! swarm's part of `docker events`.
+//! The commands that a manager answers from the swarm's store: `docker swarm`, `node`, `service`, `secret` and `config`.
 
 mod anywhere;
 mod engines;
-pub mod events;
 mod forward;
 mod homes;
 mod image_pins;

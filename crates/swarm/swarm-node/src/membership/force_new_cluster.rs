@@ -4,10 +4,10 @@ use engine_types::{Error, Result, swarm as api};
 use tracing::info;
 
 use super::start::JOIN_TIMEOUT;
-use super::state_file;
 use crate::addresses::{self, Addresses};
 use crate::errors;
 use crate::node::Cluster;
+use crate::state_file;
 
 impl Cluster {
     /// Keeps the swarm's objects, tasks and networks; the other managers are members no more. Returns this node's id.

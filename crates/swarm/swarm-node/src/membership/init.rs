@@ -5,12 +5,12 @@ use swarm::manager::{self, Manager};
 use tracing::info;
 
 use super::start::{JOIN_TIMEOUT, NewMember};
-use super::state_file::{self, StateFile};
 use super::validate;
 use crate::addresses::{self, Addresses};
 use crate::convert::{NODE_AVAILABILITY, cluster_spec_pb};
 use crate::errors;
 use crate::node::Cluster;
+use crate::state_file::{self, StateFile};
 
 impl Cluster {
     pub async fn init(&self, request: api::InitRequest) -> Result<String> {

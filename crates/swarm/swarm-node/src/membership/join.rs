@@ -11,12 +11,12 @@ use swarm_wire::pb;
 use tracing::info;
 
 use super::start::{JOIN_TIMEOUT, NewMember};
-use super::state_file::{self, StateFile};
 use super::validate::remote_addrs;
 use crate::addresses::{self, Addresses, Chooser, Followed};
 use crate::convert::NODE_AVAILABILITY;
 use crate::errors;
 use crate::node::{Cluster, LocalNode, Member, Membership};
+use crate::state_file::{self, StateFile};
 
 impl Cluster {
     pub async fn join(&self, request: api::JoinRequest) -> Result<()> {

@@ -4,9 +4,9 @@ use cnm::model::Scope;
 use engine_types::Result;
 use tracing::{info, warn};
 
-use super::state_file;
 use crate::errors;
 use crate::node::{Cluster, LocalNode, Member};
+use crate::state_file;
 
 impl Cluster {
     pub async fn leave(&self, force: bool) -> Result<()> {

@@ -9,7 +9,6 @@ pub mod metrics;
 mod moved;
 mod role;
 mod start;
-pub mod state_file;
 mod status;
 mod validate;
 mod warnings;

@@ -14,9 +14,9 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
-use super::state_file;
 use crate::addresses::{self, Addresses, Chooser, Followed, Interface};
 use crate::node::{LocalNode, Member};
+use crate::state_file;
 
 /// The longest wait for an address change. The node may have joined another swarm meanwhile, with another address.
 const MEMBER_CHECK: Duration = Duration::from_secs(5);

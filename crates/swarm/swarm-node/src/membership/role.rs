@@ -10,8 +10,8 @@ use swarm::manager::{self, Manager};
 use tracing::{info, warn};
 
 use crate::addresses::loopback_if_unspecified;
-use crate::api::events;
 use crate::errors;
+use crate::events;
 use crate::images::ServedImages;
 use crate::node::OwnManager;
 

@@ -16,7 +16,6 @@ use tracing::warn;
 use super::data_path::find_silent_hosts;
 use super::moved::{follow_address, note_interface, on_same_interfaces};
 use super::role::Role;
-use super::state_file::{self, StateFile};
 use crate::addresses::{self, Addresses};
 use crate::anywhere::{Anywhere, forward_manager_port};
 use crate::config::Config;
@@ -25,6 +24,7 @@ use crate::encryption::encrypt_tunnels;
 use crate::images::replicate;
 use crate::node::{Cluster, LocalNode, Member, Membership, OwnManager};
 use crate::peer_exchange::Contacts;
+use crate::state_file::{self, StateFile};
 use crate::tasks::{NodeContext, NodeExecutor};
 use crate::{errors, peer_exchange};
 

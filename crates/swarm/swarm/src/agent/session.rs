@@ -20,7 +20,7 @@ use tracing::{debug, info, warn};
 use super::logs;
 use super::shared::Shared;
 use crate::ca::MANAGER;
-use crate::ca::certificate::Leaf;
+use crate::certificate::Leaf;
 use crate::rpc::{RPC_TIMEOUT, with_deadline};
 use crate::tls::dial::{self, MAX_MESSAGE};
 

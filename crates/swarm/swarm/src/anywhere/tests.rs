@@ -6,7 +6,7 @@ use tonic::Status;
 
 use super::*;
 use crate::control::Control;
-use crate::manager::grpc_store::{ClusterStore, store_status};
+use crate::replica::grpc_store::{ClusterStore, store_status};
 
 const HOME: [u8; 4] = [192, 168, 0, 2];
 const ROUTER: [u8; 4] = [192, 0, 2, 1];

@@ -11,9 +11,9 @@ use x509_parser::asn1_rs::Tag;
 use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
 use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate};
 
-use super::certificate::{Leaf, is_ca, subject_and_key};
-use super::error::Error;
 use super::root::{RootCa, failed, root_params, text};
+use crate::certificate::error::Error;
+use crate::certificate::{Leaf, is_ca, subject_and_key};
 
 /// A certificate's extension, as in a request to an external CA.
 #[derive(Serialize)]

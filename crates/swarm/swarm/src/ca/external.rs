@@ -12,9 +12,9 @@ use swarm_wire::pb;
 use tracing::{debug, warn};
 
 use super::Error;
-use super::certificate::{Leaf, Subject, issued_by};
 use super::cross_sign::{self, Extension};
 use super::root::{RootCa, names, text};
+use crate::certificate::{Leaf, Subject, issued_by};
 use crate::tls::{self, Credentials};
 
 /// How long one server may take. The next one is asked then.

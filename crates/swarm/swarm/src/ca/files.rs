@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use disk::Survives;
 
-use super::error::Error;
 use super::key_file::NodeKey;
 use super::unlock_key::{Lock, UnlockKey};
+use crate::certificate::error::Error;
 
 const ROOT: &str = "swarm-root-ca.crt";
 pub(super) const CERT: &str = "swarm-node.crt";

@@ -7,7 +7,8 @@ use tokio::sync::Notify;
 
 use super::key_file::{NodeKey, StoreKeys};
 use super::unlock_key::{Lock, UnlockKey};
-use super::{Error, MANAGER, certificate, files};
+use super::{Error, MANAGER, files};
+use crate::certificate;
 use crate::tls::{Credentials, Live};
 
 /// A node's certificate and key, and the root CA that it trusts. They are stored in `<dir>/certificates/`.

@@ -3,10 +3,8 @@
 //! A certificate says who a node is (`CN`), what it may do (`OU`: `swarm-worker` or `swarm-manager`) and to which cluster
 //! it belongs (`O`). Subjects, names, usages and validity follow SwarmKit's `ca` package.
 
-pub(crate) mod certificate;
 mod cross_sign;
 mod docker_keys;
-mod error;
 pub mod expired;
 pub(crate) mod external;
 pub(crate) mod files;
@@ -18,9 +16,9 @@ pub(crate) mod root;
 pub mod token;
 mod unlock_key;
 
-pub use certificate::{CA, MANAGER, WORKER, issuer_of};
+pub use crate::certificate::error::Error;
+pub use crate::certificate::{CA, MANAGER, WORKER, issuer_of};
 pub use docker_keys::{docker_log_keys, set_docker_log_key};
-pub use error::Error;
 pub use identity::Identity;
 pub use limited_token::LimitedToken;
 pub use unlock_key::{Lock, UnlockKey};

@@ -15,7 +15,8 @@ use tracing::{debug, info};
 
 use super::root::Request;
 use super::token::JoinToken;
-use super::{CA, Error, Identity, Lock, certificate::Leaf, expired};
+use super::{CA, Error, Identity, Lock, expired};
+use crate::certificate::Leaf;
 use crate::rpc::{RPC_TIMEOUT, with_deadline};
 use crate::tls::dial::connect;
 use crate::tls::{self, Credentials};

@@ -7,8 +7,8 @@ use rcgen::{
     DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
 
-use super::certificate::{CA, MANAGER};
-use super::error::Error;
+use crate::certificate::error::Error;
+use crate::certificate::{CA, MANAGER};
 
 const ROOT_VALIDITY: Duration = Duration::from_secs(630_720_000);
 const BACKDATE: Duration = Duration::from_secs(3600);
@@ -139,8 +139,8 @@ mod tests {
     use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
     use super::*;
-    use crate::ca::certificate::Leaf;
     use crate::ca::{Identity, Lock, WORKER};
+    use crate::certificate::Leaf;
 
     fn hours(hours: u64) -> Duration {
         Duration::from_secs(hours * 3600)

@@ -4,7 +4,7 @@
 
 use sha2::{Digest, Sha256};
 
-use super::error::Error;
+use crate::certificate::error::Error;
 use crate::id::{base36, parse_base36, random};
 
 const DIGEST_DIGITS: usize = 50;

@@ -10,7 +10,7 @@ use tonic::Status;
 use super::Control;
 use super::refusal::Refusal;
 use crate::anywhere::{numbers, rules};
-use crate::ca::certificate::Leaf;
+use crate::certificate::Leaf;
 use crate::ext::{NodeExt, TaskExt};
 use crate::network_keys;
 use crate::pass::time;

@@ -6,9 +6,9 @@ use swarm_wire::pb;
 use tracing::warn;
 
 use super::refusal::Refusal;
-use crate::ca::certificate::Leaf;
 use crate::ca::external::{ExternalCa, is_same};
 use crate::ca::root::RootCa;
+use crate::certificate::Leaf;
 use crate::tls::Live;
 
 const MIN_EXPIRY: Duration = Duration::from_secs(365 * 24 * 3600);

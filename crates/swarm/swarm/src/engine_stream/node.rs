@@ -16,8 +16,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::pipe::{self, Reader, Writer};
-use crate::ca::certificate::Leaf;
 use crate::ca::{Identity, MANAGER};
+use crate::certificate::Leaf;
 use crate::tls::{ENGINE_PROTOCOL, dial};
 
 const BUFFER: usize = 32 << 10;

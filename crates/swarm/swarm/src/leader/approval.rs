@@ -8,8 +8,8 @@ use tracing::warn;
 
 use crate::ca::expired;
 use crate::labels::{Approval, EXPIRED_CERTIFICATE};
-use crate::manager::access::removed;
-use crate::manager::grpc_store::{ClusterStore, store_status};
+use crate::replica::access::removed;
+use crate::replica::grpc_store::{ClusterStore, store_status};
 
 /// Fails unless the node's return was approved, and the request is signed with the key of its last certificate. Notes that the node
 /// waits for an approval.

@@ -12,9 +12,9 @@ use super::background::Background;
 use crate::allocator::is_waiting_for_plugin;
 use crate::ext::{NetworkExt, NodeExt, TaskExt};
 use crate::id::new_id;
-use crate::manager::access::caller;
-use crate::manager::grpc_store::{ClusterStore, store_status};
-use crate::manager::state_watcher::StateWatcher;
+use crate::replica::access::caller;
+use crate::replica::grpc_store::{ClusterStore, store_status};
+use crate::replica::state_watcher::StateWatcher;
 use crate::rpc::RPC_TIMEOUT;
 
 /// How long a call waits for the addresses of its attachment. After that it succeeds, and the node

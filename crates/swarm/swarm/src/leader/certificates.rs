@@ -17,13 +17,13 @@ use super::approval::check_approval;
 use super::background::Background;
 use crate::anywhere::rules::{MANAGERS_NEED, NEEDS_TUNNEL};
 use crate::anywhere::{Phase, Switch};
-use crate::ca::certificate::Subject;
 use crate::ca::external::ExternalCa;
 use crate::ca::root::{DEFAULT_EXPIRY, RootCa};
 use crate::ca::{Error, LimitedToken, MANAGER, UnlockKey, WORKER, expired, token};
+use crate::certificate::Subject;
 use crate::id::new_id;
-use crate::manager::access::{ANY_NODE, MANAGERS, authorize, peer};
-use crate::manager::grpc_store::{ClusterStore, store_status};
+use crate::replica::access::{ANY_NODE, MANAGERS, authorize, peer};
+use crate::replica::grpc_store::{ClusterStore, store_status};
 use crate::tls::Live;
 
 /// Size limit for a certificate request; one for a P-256 key has some 400 bytes.

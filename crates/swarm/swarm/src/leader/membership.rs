@@ -12,8 +12,8 @@ use super::roles::desired;
 use crate::anywhere::Switch;
 use crate::anywhere::rules::MANAGERS_NEED;
 use crate::ca::{Identity, MANAGER};
-use crate::manager::access::caller;
-use crate::manager::grpc_store::store_status;
+use crate::replica::access::caller;
+use crate::replica::grpc_store::store_status;
 use crate::rpc::with_deadline;
 use crate::tls::dial::connect;
 

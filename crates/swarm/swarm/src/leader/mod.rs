@@ -60,10 +60,10 @@ use self::membership::Membership;
 use self::plugins::{Link, Plugins};
 use crate::ca::Identity;
 use crate::control::Control;
-use crate::manager::Config;
-use crate::manager::access::{self, ANY_NODE, MANAGERS};
-use crate::manager::grpc_store::ClusterStore;
-use crate::manager::peers::Peers;
+use crate::replica::access::{self, ANY_NODE, MANAGERS};
+use crate::replica::config::Config;
+use crate::replica::grpc_store::ClusterStore;
+use crate::replica::peers::Peers;
 
 /// The running work of the leader. Call [`Leader::stop`] instead of dropping it.
 pub(crate) struct Leader {

@@ -9,8 +9,8 @@ use tracing::info;
 
 use super::background::Background;
 use super::dispatcher::down_after;
-use crate::manager::grpc_store::ClusterStore;
 use crate::network_keys;
+use crate::replica::grpc_store::ClusterStore;
 
 const PERIOD: Duration = Duration::from_secs(12 * 3600);
 

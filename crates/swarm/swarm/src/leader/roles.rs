@@ -8,8 +8,8 @@ use swarm_wire::pb;
 use tracing::{info, warn};
 
 use super::background::Background;
-use crate::manager::grpc_store::ClusterStore;
-use crate::manager::peers::Peers;
+use crate::replica::grpc_store::ClusterStore;
+use crate::replica::peers::Peers;
 
 /// Pause before a change is tried again that would cost the managers their majority, or that has failed.
 const RETRY: Duration = Duration::from_secs(1);

@@ -15,9 +15,9 @@ use tonic::Status;
 use tracing::{info, warn};
 
 use super::background::Background;
-use crate::ca::certificate::{issued_by, subject_and_key};
 use crate::ca::{Error, Identity, LimitedToken, token};
-use crate::manager::grpc_store::{ClusterStore, store_status};
+use crate::certificate::{issued_by, subject_and_key};
+use crate::replica::grpc_store::{ClusterStore, store_status};
 
 /// Pause after a step that failed.
 const RETRY: Duration = Duration::from_secs(1);

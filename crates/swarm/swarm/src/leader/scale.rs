@@ -19,8 +19,8 @@ use super::dispatcher::{DEFAULT_HEARTBEAT, Dispatcher};
 use super::reconciler::{self, sim};
 use crate::control::Control;
 use crate::ext::TaskExt;
-use crate::manager::access::Caller;
-use crate::manager::grpc_store::ClusterStore;
+use crate::replica::access::Caller;
+use crate::replica::grpc_store::ClusterStore;
 use crate::testing::open_store;
 
 const REPLICAS: usize = 300;

@@ -13,9 +13,9 @@ use tracing::info;
 
 use super::background::Background;
 use crate::ca::{Identity, UnlockKey};
-use crate::manager::grpc_store::ClusterStore;
-use crate::manager::peers::Peers;
-use crate::manager::shared_key;
+use crate::replica::grpc_store::ClusterStore;
+use crate::replica::peers::Peers;
+use crate::replica::shared_key;
 use crate::rpc::status_text;
 
 const RETRY: Duration = Duration::from_secs(5);

@@ -3,7 +3,7 @@
 use tonic::Status;
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 
-use crate::ca::certificate::Subject;
+use crate::certificate::Subject;
 use crate::tls::listen::TlsClient;
 
 const FORWARDED: &str = "forwarded_cert";

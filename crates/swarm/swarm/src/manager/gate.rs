@@ -23,9 +23,9 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
-use super::access::{ANY_NODE, authorize_forwarder, authorize_peer};
 use super::forwarded;
-use super::grpc_store::ClusterStore;
+use crate::replica::access::{ANY_NODE, authorize_forwarder, authorize_peer};
+use crate::replica::grpc_store::ClusterStore;
 use crate::tls::listen::TlsClient;
 
 /// The calls that need no certificate.

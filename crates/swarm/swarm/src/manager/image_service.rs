@@ -14,11 +14,11 @@ use raft_store::State;
 use swarm_wire::pb;
 use tonic::Status;
 
-use super::access::{self, ANY_NODE};
 use super::forwarded::REDIRECT;
-use super::grpc_store::ClusterStore;
 use crate::ext::TaskExt as _;
 use crate::images::{PATH, Pin, pins_of_services};
+use crate::replica::access::{self, ANY_NODE};
+use crate::replica::grpc_store::ClusterStore;
 
 /// Each layer takes a thread and a few megabytes.
 const LAYERS: Limit = Limit {

@@ -8,8 +8,8 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use super::grpc_store::ClusterStore;
 use crate::anywhere::Switch;
+use crate::replica::grpc_store::ClusterStore;
 
 const BACKLOG: u32 = 1024;
 

@@ -13,10 +13,10 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tonic::{Code, Request, Status};
 
-use super::config::Config;
 use super::error::Error;
 use super::server::Server;
 use crate::ca::{Identity, MANAGER};
+use crate::replica::config::Config;
 use crate::rpc::with_deadline;
 use crate::tls::dial::{Route, connect, race};
 

@@ -18,11 +18,11 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderMap, Response};
 
 use super::forwarded::{count_hop, set_origin};
-use super::grpc_store::store_status;
-use super::peers::Peers;
-use crate::ca::certificate::Subject;
 use crate::ca::{Identity, MANAGER};
+use crate::certificate::Subject;
 use crate::leader::Leader;
+use crate::replica::grpc_store::store_status;
+use crate::replica::peers::Peers;
 use crate::rpc::RPC_TIMEOUT;
 use crate::tls::listen::TlsClient;
 

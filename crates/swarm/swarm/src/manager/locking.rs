@@ -6,8 +6,8 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
-use super::grpc_store::ClusterStore;
 use crate::ca::{Error, Identity, Lock};
+use crate::replica::grpc_store::ClusterStore;
 
 const RETRY: Duration = Duration::from_secs(1);
 

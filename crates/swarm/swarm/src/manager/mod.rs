@@ -10,14 +10,11 @@
 //! Every manager takes every call. What only the leader can answer is sent on to it, with the name of the caller, and the answer
 //! comes back the same way, streams included. Docker's managers do the same, so both kinds can be mixed.
 
-pub(crate) mod access;
-mod config;
 mod connections;
 mod control_client;
 mod error;
 mod forwarded;
 mod gate;
-pub(crate) mod grpc_store;
 mod health;
 mod image_service;
 mod ipv6_port;
@@ -27,11 +24,8 @@ mod locking;
 mod moved;
 mod new_cluster;
 mod open_store;
-pub(crate) mod peers;
 mod raft_service;
 mod server;
-pub(crate) mod shared_key;
-pub(crate) mod state_watcher;
 mod succession;
 #[cfg(test)]
 mod tests;
@@ -53,19 +47,19 @@ use tokio_util::task::TaskTracker;
 use tonic::{Status, Streaming};
 use tracing::{error, info, warn};
 
-use self::grpc_store::ClusterStore;
 use self::leadership::{Leadership, request_status};
-use self::peers::Peers;
 use self::server::Server;
 use crate::ca::{Identity, request};
 use crate::engine_stream::{self, Engines};
 use crate::leader::Leader;
+use crate::replica::grpc_store::ClusterStore;
+use crate::replica::peers::Peers;
 
-pub use self::config::Config;
 pub use self::control_client::ControlClient;
 pub use self::error::Error;
 pub use self::image_service::ImageSource;
 pub use self::new_cluster::Init;
+pub use crate::replica::config::Config;
 
 /// How long a manager that leads from the start may need until it answers.
 const START: Duration = Duration::from_secs(30);

@@ -8,9 +8,9 @@ use swarm_wire::pb;
 use tokio::time::sleep;
 use tracing::{debug, info};
 
-use super::grpc_store::store_status;
 use super::joining;
 use crate::ca::Identity;
+use crate::replica::grpc_store::store_status;
 
 const RETRY: Duration = Duration::from_millis(500);
 

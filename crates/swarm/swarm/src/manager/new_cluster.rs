@@ -10,7 +10,6 @@ use ipnet::IpNet;
 use raft_store::{Start, Tx};
 use swarm_wire::pb;
 
-use super::config::Config;
 use super::error::Error;
 use super::open_store;
 use crate::allocator::check_first_network;
@@ -22,6 +21,7 @@ use crate::leader::certificates::sign;
 use crate::leader::dispatcher::DEFAULT_HEARTBEAT;
 use crate::leader::shared_key;
 use crate::network_keys;
+use crate::replica::config::Config;
 
 const PREDEFINED: &str = "com.docker.swarm.predefined";
 

@@ -6,9 +6,9 @@ use raft_store::{Member, Message, Start, Store};
 use swarm_wire::pb;
 use tokio::sync::mpsc;
 
-use super::config::Config;
 use super::error::Error;
 use crate::ca::Identity;
+use crate::replica::config::Config;
 
 /// A file in the store's directory that names the external store. It shows that this node is a manager there, and keeps the daemon
 /// from starting without it.

@@ -4,10 +4,10 @@ use raft_store::{Error, Key};
 use swarm_wire::pb;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::access::caller;
-use super::grpc_store::ClusterStore;
-use super::shared_key;
 use crate::ca::Identity;
+use crate::replica::access::caller;
+use crate::replica::grpc_store::ClusterStore;
+use crate::replica::shared_key;
 
 /// Size limit for a message in several parts, that is, for a snapshot.
 const MAX_SNAPSHOT: usize = 1 << 30;

@@ -11,10 +11,8 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tracing::error;
 
-use super::access::{self, MANAGERS};
 use super::connections;
 use super::gate::Gate;
-use super::grpc_store::ClusterStore;
 use super::health::Health;
 use super::image_service::{self, SourceSlot};
 use super::ipv6_port;
@@ -23,6 +21,8 @@ use super::raft_service::RaftService;
 use super::watch_service::WatchService;
 use crate::ca::Identity;
 use crate::engine_stream::Engines;
+use crate::replica::access::{self, MANAGERS};
+use crate::replica::grpc_store::ClusterStore;
 
 /// SwarmKit's messages have up to 4 MiB.
 const MAX_RAFT_MESSAGE: usize = 8 << 20;

@@ -8,7 +8,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::Live;
-use crate::ca::certificate::{Leaf, Subject};
+use crate::certificate::{Leaf, Subject};
 
 /// The client of a connection, according to its certificate.
 #[derive(Clone, Debug)]

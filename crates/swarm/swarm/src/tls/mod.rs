@@ -1,7 +1,7 @@
 //! TLS between the nodes of a swarm: version 1.2 or later, ALPN `h2`, certificates issued by the swarm's own root CA.
 //!
 //! A server asks for a client certificate but also accepts connections without one, because a joining node has none yet. Each gRPC
-//! service decides what such a client may call (`manager::access`).
+//! service decides what such a client may call (`replica::access`).
 
 pub(crate) mod dial;
 pub(crate) mod listen;
@@ -22,8 +22,8 @@ use rustls::{
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-use crate::ca::Error;
-use crate::ca::certificate::{self, Leaf};
+use crate::certificate::error::Error;
+use crate::certificate::{self, Leaf};
 
 /// The ALPN name of a connection on which a node offers its Engine API.
 pub(crate) const ENGINE_PROTOCOL: &[u8] = b"pontoon-engine/1";

@@ -11,7 +11,7 @@ use self::listing::{ListTasks, Named, find};
 use super::plugins::Plugins;
 use crate::control::{Control, service_status};
 use crate::ext::NetworkExt as _;
-use crate::manager::peers::Peers;
+use crate::replica::peers::Peers;
 
 #[derive(Clone)]
 pub(super) struct ControlService {

@@ -11,7 +11,7 @@ use tonic::Status;
 use super::assignments::Assignments;
 use super::sessions::Sessions;
 use crate::ext::NodeExt;
-use crate::manager::grpc_store::ClusterStore;
+use crate::replica::grpc_store::ClusterStore;
 
 /// Delay between telling a Docker node about a new network and assigning tasks on it. Docker's agent looks up the network's load
 /// balancer address in the last session message, and fails the task if it has not processed that message yet. SwarmKit batches

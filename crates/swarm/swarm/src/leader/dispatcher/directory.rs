@@ -7,7 +7,7 @@ use swarm_wire::pb;
 use tokio::sync::watch;
 
 use crate::anywhere::{Directory, Switch};
-use crate::manager::grpc_store::ClusterStore;
+use crate::replica::grpc_store::ClusterStore;
 
 #[derive(Clone)]
 pub struct Publisher {

@@ -11,7 +11,7 @@ use super::node_sessions::Event;
 use super::node_status::{orphan_tasks, set_status};
 use super::sessions::Sessions;
 use crate::leader::background::Background;
-use crate::manager::grpc_store::ClusterStore;
+use crate::replica::grpc_store::ClusterStore;
 
 pub async fn run(cluster: ClusterStore, sessions: Arc<Sessions>, background: Background) {
     let mut changed = sessions.subscribe();

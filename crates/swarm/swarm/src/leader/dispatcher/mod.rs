@@ -38,8 +38,8 @@ use crate::allocator::attachment_addresses;
 use crate::anywhere::rules::{admit, check_clone};
 use crate::ext::{NodeExt, TaskExt};
 use crate::id::new_id;
-use crate::manager::access::{Caller, caller};
-use crate::manager::grpc_store::ClusterStore;
+use crate::replica::access::{Caller, caller};
+use crate::replica::grpc_store::ClusterStore;
 
 pub(super) use self::node_status::mark_nodes_unknown;
 

@@ -10,7 +10,7 @@ use tonic::Status;
 
 use crate::anywhere::rules::admit;
 use crate::ext::NodeExt;
-use crate::manager::grpc_store::store_status;
+use crate::replica::grpc_store::store_status;
 
 /// Marks all READY nodes as UNKNOWN: a new leader has not heard from them yet.
 pub(crate) fn mark_nodes_unknown(tx: &mut Tx) -> Result<(), Error> {

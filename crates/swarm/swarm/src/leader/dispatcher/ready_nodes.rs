@@ -10,7 +10,7 @@ use tonic::Status;
 use super::assignment_stream::dispatcher_stopped;
 use super::node_status::mark_ready;
 use crate::leader::background::Background;
-use crate::manager::grpc_store::ClusterStore;
+use crate::replica::grpc_store::ClusterStore;
 
 /// Number of nodes that one transaction stores at most.
 const BATCH: usize = 200;

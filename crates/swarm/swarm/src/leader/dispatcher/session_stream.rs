@@ -11,8 +11,8 @@ use tonic::Status;
 use super::directory::Subscription;
 use super::sessions::Sessions;
 use crate::labels::IPV6_CLIENTS;
-use crate::manager::access;
-use crate::manager::grpc_store::ClusterStore;
+use crate::replica::access;
+use crate::replica::grpc_store::ClusterStore;
 
 const MANAGER_WEIGHT: i64 = 10;
 

@@ -21,9 +21,9 @@ use tonic::{Request, Response, Status, Streaming};
 use self::broker::{Broker, Targets};
 use super::background::Background;
 use crate::ext::{NodeExt, TaskExt};
-use crate::manager::access::caller;
-use crate::manager::grpc_store::ClusterStore;
-use crate::manager::state_watcher::StateWatcher;
+use crate::replica::access::caller;
+use crate::replica::grpc_store::ClusterStore;
+use crate::replica::state_watcher::StateWatcher;
 
 /// Messages buffered between a publishing node and a slow reader.
 const BUFFER: usize = 16;

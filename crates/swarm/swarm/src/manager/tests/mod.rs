@@ -514,7 +514,7 @@ async fn certificate_validity_comes_from_the_cluster_s_spec() {
     let cluster: &Arc<pb::Cluster> = &state.clusters[&swarm.identity.cluster_id];
     let csr = Request::create().unwrap().csr_pem;
     let signed = sign(cluster, "n1", pb::NodeRole::Worker, csr).unwrap();
-    let leaf = crate::ca::certificate::Leaf::parse(&signed.certificate).unwrap();
+    let leaf = crate::certificate::Leaf::parse(&signed.certificate).unwrap();
     let validity = leaf.not_after.duration_since(leaf.not_before).unwrap();
     assert_eq!(validity, Duration::from_secs(3 * 3600));
 }

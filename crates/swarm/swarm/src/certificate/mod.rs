@@ -1,5 +1,7 @@
 //! Reads node certificates.
 
+pub(crate) mod error;
+
 use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::CertificateDer;
@@ -7,7 +9,7 @@ use rustls::pki_types::pem::PemObject;
 use swarm_wire::pb;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
-use super::Error;
+use self::error::Error;
 
 /// `OU` of a worker's certificate.
 pub const WORKER: &str = "swarm-worker";

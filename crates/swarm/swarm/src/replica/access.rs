@@ -39,7 +39,7 @@ pub(crate) fn authorize(
 }
 
 /// [`authorize`] for a peer and a state of the store.
-pub(super) fn authorize_peer(
+pub(crate) fn authorize_peer(
     state: &State,
     cluster_id: &str,
     peer: &TlsClient,
@@ -51,7 +51,7 @@ pub(super) fn authorize_peer(
 
 /// Checks that `forwarder` may speak for `origin`: it is a manager of this cluster, and was neither
 /// removed nor demoted. A manager that was just demoted still forwards its own node's calls.
-pub(super) fn authorize_forwarder(
+pub(crate) fn authorize_forwarder(
     state: &State,
     cluster_id: &str,
     forwarder: &TlsClient,
@@ -92,7 +92,7 @@ pub(crate) fn peer(extensions: &Extensions) -> Result<&TlsClient, Status> {
 }
 
 /// Returns the caller if its certificate is for one of `roles` and this cluster.
-pub(super) fn check_certificate(
+pub(crate) fn check_certificate(
     peer: &TlsClient,
     cluster_id: &str,
     roles: &[&str],
