@@ -1,5 +1,5 @@
 //! Neither the folders of `crates/` nor the modules of a crate import each other in circles, so that
-//! each can be read on its own.
+//! each can be read on its own. A module counts with all modules below it, so two directories do not either.
 //!
 //! Reads the sources as text: `use` trees and paths that begin with `crate`, `super`, `self` or a child module. Re-exports
 //! are followed to where an item is defined. Modules of tests are left out.
@@ -11,6 +11,8 @@ use serde_json::Value;
 
 /// A module's path in its crate: `["network", "create"]`.
 type Module = Vec<String>;
+/// Modules or crates, each with those that it imports.
+type Imports = BTreeMap<Module, BTreeSet<Module>>;
 
 #[test]
 fn modules_do_not_import_each_other_in_circles() {
@@ -19,14 +21,35 @@ fn modules_do_not_import_each_other_in_circles() {
     let mut found = Vec::new();
     for path in entries(&crates).flat_map(|folder| entries(&folder).chain([folder])) {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        let circles = circles(&path.join("src")).into_iter();
-        found.extend(circles.map(|circle| format!("{name}: {}", circle.join(", "))));
+        for import in circular(&imports(&path.join("src"))) {
+            found.push(format!("{name}: {import}"));
+        }
     }
     found.sort();
     assert!(
         found.is_empty(),
-        "modules that import each other:\n{}",
+        "these imports are part of a circle:\n{}",
         found.join("\n")
+    );
+}
+
+#[test]
+fn a_directory_counts_with_all_that_is_below_it() {
+    let circular_in = |imports: &[(&str, &str)]| {
+        let module = |path: &str| path.split("::").map(str::to_owned).collect();
+        let imports = imports.iter().map(|(from, to)| (module(from), module(to)));
+        circular(&imports.collect()).len()
+    };
+    // No two files import each other here.
+    assert_eq!(circular_in(&[("a::x", "b::y"), ("b::z", "a::w::v")]), 2);
+    assert_eq!(
+        circular_in(&[("a::x", "b"), ("b", "c::y"), ("c::z", "a")]),
+        3
+    );
+    assert_eq!(circular_in(&[("a", "a::x::y"), ("a::x::z", "a")]), 2);
+    assert_eq!(
+        circular_in(&[("a", "a::x"), ("a::x", "b::y"), ("a::z", "a"), ("a", "a")]),
+        0
     );
 }
 
@@ -48,7 +71,7 @@ const LAYERS: [&str; 13] = [
 ];
 
 /// Our crates as paths below `crates/`, each with those that it imports outside of its tests.
-fn crate_imports() -> Vec<(Module, Vec<Module>)> {
+fn crate_imports() -> Imports {
     let mut cargo = std::process::Command::new(env!("CARGO"));
     cargo.args(["metadata", "--no-deps", "--offline", "--format-version=1"]);
     let metadata: Value = serde_json::from_slice(&cargo.output().unwrap().stdout).unwrap();
@@ -60,13 +83,13 @@ fn crate_imports() -> Vec<(Module, Vec<Module>)> {
             .trim_end_matches("/Cargo.toml");
         Some(path.split('/').map(str::to_owned).collect())
     };
-    let mut found = Vec::new();
+    let mut found = Imports::new();
     for package in metadata["packages"].as_array().unwrap() {
         let dependencies = package["dependencies"].as_array().unwrap().iter();
         let imports = dependencies
             .filter(|d| d["kind"] != "dev")
             .filter_map(|d| place(&d["path"]));
-        found.push((place(&package["manifest_path"]).unwrap(), imports.collect()));
+        found.insert(place(&package["manifest_path"]).unwrap(), imports.collect());
     }
     found
 }
@@ -91,11 +114,7 @@ fn folders_import_only_lower_ones() {
 
 #[test]
 fn pure_crates_do_not_reach_the_dataplane() {
-    let crates = crate_imports();
-    let imports = crates
-        .iter()
-        .map(|(from, to)| (from, to.iter().collect()))
-        .collect();
+    let imports = crate_imports();
     for name in ["flows", "ipam", "peers", "policy"] {
         let pure = vec!["network".to_owned(), name.to_owned()];
         for import in reach(&imports, &pure) {
@@ -104,44 +123,64 @@ fn pure_crates_do_not_reach_the_dataplane() {
     }
 }
 
-fn circles(src: &Path) -> Vec<Vec<String>> {
+/// Returns the imports between the modules of a crate.
+fn imports(src: &Path) -> BTreeSet<(Module, Module)> {
     let mut files = Vec::new();
     collect(src, &mut files);
-    let modules: BTreeMap<Module, Source> = files
+    let mut modules: BTreeMap<Module, Source> = files
         .iter()
         .map(|file| (module_of(src, file), Source::read(file)))
         .collect();
-    let imports: BTreeMap<&Module, BTreeSet<&Module>> = modules
-        .iter()
-        .map(|(module, source)| {
-            let paths = source.paths(module);
-            let targets = paths.iter().filter_map(|path| resolve(&modules, path, 8));
-            (module, targets.filter(|target| *target != module).collect())
-        })
-        .collect();
-    let reached: BTreeMap<&Module, BTreeSet<&Module>> =
-        modules.keys().map(|m| (m, reach(&imports, m))).collect();
-    let mutual = |a: &&Module| -> Vec<String> {
-        let others = reached[*a].iter().filter(|b| reached[**b].contains(*a));
-        others
-            .map(|module| format!("crate::{}", module.join("::")))
-            .collect()
-    };
-    let circles: BTreeSet<Vec<String>> = modules.keys().map(|m| mutual(&m)).collect();
-    circles
-        .into_iter()
-        .filter(|circle| circle.len() > 1)
-        .collect()
+    let mut for_tests = Vec::new();
+    for (module, source) in &modules {
+        for child in source.children_for_tests() {
+            for_tests.push([&module[..], &[child.to_owned()]].concat());
+        }
+    }
+    modules.retain(|module, _| !for_tests.iter().any(|test| module.starts_with(test)));
+    let mut imports = BTreeSet::new();
+    for (module, source) in &modules {
+        for path in source.paths(module) {
+            if let Some(target) = resolve(&modules, &path, 8) {
+                imports.insert((module.clone(), target.clone()));
+            }
+        }
+    }
+    imports
+}
+
+/// Returns the two entries of one directory that an import connects: `a::b::c` and `a::d::e` become `a::b` and `a::d`.
+/// A directory's own file counts as one of its entries.
+fn siblings(from: &Module, to: &Module) -> (Module, Module) {
+    let shared = from.iter().zip(to).take_while(|(a, b)| a == b).count();
+    let entry = |module: &Module| module.iter().take(shared + 1).cloned().collect();
+    (entry(from), entry(to))
+}
+
+/// Returns the imports that are part of a circle between the entries of a directory.
+fn circular(imports: &BTreeSet<(Module, Module)>) -> Vec<String> {
+    let mut between_siblings = Imports::new();
+    for (from, to) in imports {
+        let (from, to) = siblings(from, to);
+        between_siblings.entry(from).or_default().insert(to);
+    }
+    let mut found = Vec::new();
+    for (from, to) in imports {
+        let (importer, imported) = siblings(from, to);
+        if importer != imported && reach(&between_siblings, &imported).contains(&importer) {
+            let (from, to) = (from.join("::"), to.join("::"));
+            found.push(format!("crate::{from} imports crate::{to}"));
+        }
+    }
+    found
 }
 
 /// Everything that a module imports, directly or through others.
-fn reach<'a>(
-    imports: &BTreeMap<&'a Module, BTreeSet<&'a Module>>,
-    from: &'a Module,
-) -> BTreeSet<&'a Module> {
+fn reach<'a>(imports: &'a Imports, from: &'a Module) -> BTreeSet<&'a Module> {
     let (mut seen, mut open) = (BTreeSet::new(), vec![from]);
     while let Some(module) = open.pop() {
-        open.extend(imports[module].iter().filter(|next| seen.insert(**next)));
+        let imported = imports.get(module).into_iter().flatten();
+        open.extend(imported.filter(|next| seen.insert(*next)));
     }
     seen
 }
@@ -212,6 +251,13 @@ impl Source {
             .windows(3)
             .filter(|w| w[0] == "mod" && w[2] == ";");
         declared.map(|w| w[1].as_str()).collect()
+    }
+
+    /// The children that are declared with `#[cfg(test)] mod name;`.
+    fn children_for_tests(&self) -> impl Iterator<Item = &str> {
+        let declared = self.tokens.windows(8);
+        let declared = declared.filter(|w| w[..6] == ["cfg", "(", "test", ")", "]", "mod"]);
+        declared.filter(|w| w[7] == ";").map(|w| w[6].as_str())
     }
 
     /// Absolute paths of all items of this crate that the module names.
