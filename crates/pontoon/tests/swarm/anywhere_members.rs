@@ -5,7 +5,9 @@ use lab::Router;
 use crate::common::anywhere::{join_command, switch_on};
 use crate::common::background::Background;
 use crate::common::swarm::{CREATE_SERVICE, swarm_join_as, wait_for_replicas};
-use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
+use crate::common::{
+    Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_daemon, wait_until,
+};
 
 /// An address that the worker's router translates to the first manager's.
 const ALIAS: &str = "198.18.250.1";
@@ -90,5 +92,28 @@ fn a_worker_needs_only_the_join_address_and_the_switch_is_not_lost() {
     assert_eq!(h1.ok("docker service ps -q job"), task);
     h2.start_daemon().unwrap();
     h2.ok("docker swarm leave --force");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn the_switch_hears_from_a_worker_that_refuses_requests_of_managers() {
+    if skip_on_docker("Docker has no tunnel between all nodes") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[3]);
+    let [h1, h2, h3] = &lab.hosts();
+    start_daemon(h1, &[]);
+    start_daemon(h2, &[]);
+    start_daemon(h3, &["--manager-access=false"]);
+    h1.ok("docker swarm init");
+    swarm_join_as("manager", h2, h1);
+    swarm_join_as("worker", h3, h1);
+    let anywhere = format!("{} swarm anywhere", binary().display());
+    let has_tunnel = || !h3.ok("ss -Hlun 'sport = :6783'").is_empty();
+    // The follower's calls pass the leader.
+    switch_on(h2, "");
+    assert!(has_tunnel());
+    h1.ok(&format!("{anywhere} off"));
+    wait_until(30, "the tunnel has ended", || !has_tunnel());
     lab.assert_clean();
 }

@@ -60,6 +60,7 @@ mod tests {
                 }],
                 root_ca: b"r".to_vec(),
                 directory: Vec::new(),
+                wants_readiness: false,
                 node: Some(pb::Node {
                     vxlanudp_port: 4789,
                     ..Default::default()

@@ -22,7 +22,3 @@ pub fn status_text(status: &Status) -> String {
     };
     format!("rpc error: code = {code} desc = {}", status.message())
 }
-
-/// A log subscription that selects a task whose id begins so asks the selected nodes a question instead: the rest of the id. Docker's
-/// managers pass that on, and Docker's nodes answer nothing.
-pub const QUESTION: &str = "pontoon?";

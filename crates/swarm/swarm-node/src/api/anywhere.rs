@@ -19,7 +19,6 @@ use super::lookup::Named as _;
 use crate::anywhere::Paths;
 use crate::errors;
 use crate::node::Cluster;
-use crate::tasks::Question;
 
 /// How long the nodes have for one phase. A dead node counts as down well within it.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -209,7 +208,7 @@ impl Cluster {
     /// Waits until each node that is not down has applied `step`. Returns why some have not.
     async fn wait_for_nodes(&self, step: Switch, goal: Switch) -> Result<Option<String>> {
         let deadline = Instant::now() + PHASE_TIMEOUT;
-        let mut answers = BTreeMap::<String, Paths>::new();
+        let mut answers = BTreeMap::new();
         loop {
             let state = self.view().await?;
             match Switch::of(&state) {
@@ -229,16 +228,8 @@ impl Cluster {
             }
             sleep(PAUSE).await;
             // If this fails during an election, the next round asks again.
-            let asked = self.ask(
-                late.into_keys().collect(),
-                &Question::Readiness,
-                ANSWER_TIMEOUT,
-            );
-            for (id, answer) in asked.await.unwrap_or_default() {
-                if let Ok(paths) = answer {
-                    answers.insert(id, paths);
-                }
-            }
+            let asked = self.ask_readiness(late.into_keys().collect(), ANSWER_TIMEOUT);
+            answers.extend(asked.await.unwrap_or_default());
         }
     }
 }
@@ -262,13 +253,15 @@ fn overtaken(stored: Switch) -> Error {
 
 /// Says why a node is not ready, in words that follow its name.
 fn problem(
-    answer: Option<&Paths>,
+    answer: Option<&Result<Paths, String>>,
     step: Switch,
     goal: Switch,
     up: &BTreeMap<String, String>,
 ) -> Option<String> {
-    let Some(paths) = answer else {
-        return Some("does not answer".into());
+    let paths = match answer {
+        Some(Ok(paths)) => paths,
+        Some(Err(reason)) => return Some(reason.escape_debug().take(300).collect()),
+        None => return Some("does not answer".into()),
     };
     let has_applied =
         paths.switch == step || paths.switch == goal || (paths.switch.is_off() && goal.is_off());
@@ -377,11 +370,11 @@ mod tests {
     fn a_node_has_to_reach_only_those_that_are_up() {
         let step = switch(Phase::Standby, 1);
         let on = switch(Phase::On, 1);
-        let paths = Paths {
+        let paths = Ok(Paths {
             switch: step,
             unreached: vec!["a".into(), "b".into()],
             ..Paths::default()
-        };
+        });
         let up = BTreeMap::from([("a".to_owned(), "h1".to_owned())]);
         let found = problem(Some(&paths), step, on, &up).unwrap();
         assert_eq!(found, "does not reach h1 on port 1/udp or 443/tcp");
@@ -389,6 +382,11 @@ mod tests {
         assert_eq!(problem(Some(&paths), step, Switch::default(), &up), None);
         assert!(problem(Some(&paths), on, on, &BTreeMap::new()).is_some());
         assert!(problem(None, step, on, &up).is_some());
+        let refusal = Err("cannot report".to_owned());
+        assert_eq!(
+            problem(Some(&refusal), step, on, &up).unwrap(),
+            "cannot report"
+        );
     }
 
     #[test]

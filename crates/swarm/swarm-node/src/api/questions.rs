@@ -1,4 +1,4 @@
-//! Asks nodes for their flows, policies and diagnoses.
+//! Asks nodes for their flows, policies, diagnoses and readiness.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,8 +9,11 @@ use engine_types::{Error, Result};
 use futures_util::TryStreamExt as _;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
-use swarm::engine_stream::is_offered;
+use swarm::manager::Manager;
+use tokio::time::timeout;
+use tonic::Code;
 
+use crate::anywhere::Paths;
 use crate::errors;
 use crate::node::Cluster;
 use crate::tasks::{Question, answer};
@@ -22,7 +25,7 @@ impl Cluster {
     /// Answers a manager's question, in JSON.
     pub async fn answer(&self, question: &str) -> Result<Vec<u8>> {
         let member = self.node.member().ok_or_else(errors::no_swarm_to_manage)?;
-        Ok(answer(&member.context, question, true).await)
+        Ok(answer(&member.context, question).await)
     }
 
     /// Returns the answers that arrive within `time` and can be read, by node.
@@ -32,36 +35,34 @@ impl Cluster {
         question: &Question,
         time: Duration,
     ) -> Result<BTreeMap<String, Result<T, String>>> {
-        // The switch needs an answer even of a node that refuses the engine stream, or reaches this manager only once it is on.
-        let is_for_all = matches!(question, Question::Readiness);
         let question = &serde_json::to_string(question).map_err(Error::system)?;
-        let manager = self.manager()?;
-        let view = manager.view();
-        let lacks_stream = |id: &String| {
-            view.nodes.get(id).is_some_and(|node| {
-                is_offered(node).is_none() || (is_for_all && !manager.has_engine(id))
-            })
-        };
-        let (without_stream, current): (Vec<_>, Vec<_>) = nodes.into_iter().partition(lacks_stream);
-        let by_broker = async {
-            if without_stream.is_empty() {
-                return Ok(BTreeMap::new());
-            }
-            manager.ask(without_stream, question, time).await
-        };
         let total = &AtomicUsize::new(0);
-        let by_stream = join_all(current.into_iter().map(|node| async move {
-            let json = tokio::time::timeout(time, self.ask_engine(&node, question, total))
-                .await
-                .ok()??;
-            Some((node, json))
+        let answers = join_all(nodes.into_iter().map(|node| async move {
+            let json = timeout(time, self.ask_engine(&node, question, total)).await;
+            Some((node, serde_json::from_slice(&json.ok()??).ok()?))
         }));
-        let (by_broker, by_stream) = tokio::join!(by_broker, by_stream);
-        let mut answers = by_broker.map_err(errors::from_status)?;
-        answers.extend(by_stream.into_iter().flatten());
-        let read =
-            |(node, json): (String, Vec<u8>)| Some((node, serde_json::from_slice(&json).ok()?));
-        Ok(answers.into_iter().filter_map(read).collect())
+        Ok(answers.await.into_iter().flatten().collect())
+    }
+
+    /// Like [`Self::ask`], but also reaches the nodes that have no engine stream to this manager.
+    pub(super) async fn ask_readiness(
+        &self,
+        nodes: Vec<String>,
+        time: Duration,
+    ) -> Result<BTreeMap<String, Result<Paths, String>>> {
+        let manager = self.manager()?;
+        let manager = &manager;
+        let (with_stream, others): (Vec<_>, Vec<_>) =
+            nodes.into_iter().partition(|id| manager.has_engine(id));
+        let by_leader = join_all(others.into_iter().map(|node| async move {
+            let answer = timeout(time, ask_leader(manager, &node)).await;
+            Some((node, answer.ok()??))
+        }));
+        let by_stream = self.ask(with_stream, &Question::Readiness, time);
+        let (by_leader, by_stream) = tokio::join!(by_leader, by_stream);
+        let mut answers = by_stream?;
+        answers.extend(by_leader.into_iter().flatten());
+        Ok(answers)
     }
 
     async fn ask_engine(
@@ -86,4 +87,17 @@ impl Cluster {
         }
         Some(json)
     }
+}
+
+/// Returns `None` if the node does not answer. An error says why it cannot, in words that follow its name.
+async fn ask_leader(manager: &Manager, node_id: &str) -> Option<Result<Paths, String>> {
+    let outdated = match manager.readiness(node_id).await {
+        Ok(json) => return serde_json::from_slice(&json).ok().map(Ok),
+        Err(status) if status.code() == Code::FailedPrecondition => "it",
+        Err(status) if status.code() == Code::Unimplemented => "the leader",
+        Err(_) => return None,
+    };
+    Some(Err(format!(
+        "takes no requests of this manager, and cannot report otherwise while {outdated} runs Pontoon 0.6.0: finish the upgrade first"
+    )))
 }

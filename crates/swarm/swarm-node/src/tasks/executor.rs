@@ -173,8 +173,8 @@ impl Executor for NodeExecutor {
         }
     }
 
-    async fn answer(&self, question: &str) -> Vec<u8> {
-        questions::answer(&self.context, question, self.config.manager_access).await
+    async fn readiness(&self) -> Vec<u8> {
+        serde_json::to_vec(&questions::readiness(&self.context).await).unwrap_or_default()
     }
 
     fn controller(

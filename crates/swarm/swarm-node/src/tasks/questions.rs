@@ -4,6 +4,7 @@ use engine_types::Result;
 use serde::{Deserialize, Serialize};
 
 use super::context::NodeContext;
+use crate::anywhere::Paths;
 
 #[derive(Serialize, Deserialize)]
 pub enum Question {
@@ -24,19 +25,20 @@ pub enum Question {
     },
 }
 
+/// Tells nothing about containers, so a node that refuses requests of managers may report it too.
+pub async fn readiness(context: &NodeContext) -> Paths {
+    let mut paths = context.anywhere.paths().await;
+    paths.peers.clear();
+    paths
+}
+
 /// Returns a `Result` in JSON, whose error is a text. Returns nothing for a question of a later release.
-pub async fn answer(context: &NodeContext, question: &str, manager_access: bool) -> Vec<u8> {
+pub async fn answer(context: &NodeContext, question: &str) -> Vec<u8> {
     fn json(result: Result<impl Serialize>) -> Vec<u8> {
         serde_json::to_vec(&result.map_err(|error| error.message)).unwrap_or_default()
     }
     match serde_json::from_str(question) {
-        // This tells nothing about containers, and the switch needs an answer of every node.
-        Ok(Question::Readiness) => {
-            let mut paths = context.anywhere.paths().await;
-            paths.peers.clear();
-            json(Ok(paths))
-        }
-        _ if !manager_access => Vec::new(),
+        Ok(Question::Readiness) => json(Ok(readiness(context).await)),
         Ok(Question::Traffic { seconds }) => json(context.networks.traffic(seconds).await),
         Ok(Question::Explain { from, to, port }) => {
             json(context.engine.explain(&from, &to, port.as_deref()).await)

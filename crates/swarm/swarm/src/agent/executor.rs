@@ -34,8 +34,8 @@ pub trait Executor: Send + Sync + 'static {
     async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>) -> bool;
     /// Called before a task's controller runs, and whenever the managers have changed the task.
     async fn assigned(&self, _task: &pb::Task) {}
-    /// Answers what a manager asks with [`Manager::ask`](crate::manager::Manager::ask).
-    async fn answer(&self, _question: &str) -> Vec<u8> {
+    /// Returns how far this node has followed the tunnel's switch, for [`Manager::readiness`](crate::manager::Manager::readiness).
+    async fn readiness(&self) -> Vec<u8> {
         Vec::new()
     }
     /// Creates the controller of a task: a container, or a network attachment if `task.spec.runtime` says so.

@@ -1,4 +1,4 @@
-//! Publishes the logs of this node's tasks to the managers that subscribe to them, and answers their questions.
+//! Publishes the logs of this node's tasks to the managers that subscribe to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -16,13 +16,10 @@ use tonic::transport::Channel;
 use tracing::debug;
 
 use super::worker::Worker;
-use crate::rpc::QUESTION;
 
 const BUFFER: usize = 16;
 /// Maximum number of lines in one message.
 const BATCH: usize = 64;
-/// Maximum length of the part of an answer in one message.
-const PART: usize = 256 << 10;
 
 /// Serves the managers' subscriptions until the stream ends.
 pub(super) async fn listen(
@@ -61,50 +58,11 @@ async fn publish(
     subscription: pb::SubscriptionMessage,
 ) {
     let (sink, messages) = mpsc::channel(BUFFER);
-    let mut selected = subscription
-        .selector
-        .iter()
-        .flat_map(|selector| &selector.task_ids);
-    let question = selected.find_map(|id| id.strip_prefix(QUESTION));
-    let collected = async {
-        match question {
-            Some(question) => answer(&worker, &node_id, &subscription.id, question, sink).await,
-            None => collect(&worker, &node_id, &subscription, sink).await,
-        }
-    };
+    let collected = collect(&worker, &node_id, &subscription, sink);
     let published = client.publish_logs(ReceiverStream::new(messages));
     let (published, ()) = tokio::join!(published, collected);
     if let Err(status) = published {
         debug!(subscription.id = subscription.id, %status, "failed to publish logs");
-    }
-}
-
-async fn answer(
-    worker: &Worker,
-    node_id: &str,
-    subscription: &str,
-    question: &str,
-    sink: mpsc::Sender<pb::PublishLogsMessage>,
-) {
-    let answer = worker.executor().answer(question).await;
-    let context = pb::LogContext {
-        node_id: node_id.to_owned(),
-        ..Default::default()
-    };
-    for part in answer.chunks(PART).map(Some).chain([None]) {
-        let line = part.map(|part| pb::LogMessage {
-            context: Some(context.clone()),
-            data: part.to_vec(),
-            ..Default::default()
-        });
-        let message = pb::PublishLogsMessage {
-            subscription_id: subscription.to_owned(),
-            close: line.is_none(),
-            messages: Vec::from_iter(line),
-        };
-        if sink.send(message).await.is_err() {
-            return;
-        }
     }
 }
 

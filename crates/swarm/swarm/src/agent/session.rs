@@ -9,8 +9,9 @@ use std::time::Duration;
 use retry::Backoff;
 use swarm_wire::pb;
 use swarm_wire::pb::dispatcher_client::DispatcherClient;
+use swarm_wire::pb::readiness_client::ReadinessClient;
 use tokio::net::TcpStream;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::client::TlsStream;
 use tonic::transport::Channel;
@@ -42,6 +43,7 @@ pub(super) struct Session<'a> {
     unapplied: AtomicBool,
     /// Gossip keys that the executor has failed to apply.
     unapplied_keys: watch::Sender<Vec<pb::EncryptionKey>>,
+    readiness_asked: Notify,
 }
 
 /// The result of a future that only returns on a failure.
@@ -84,6 +86,7 @@ async fn open<'a>(
         description: Some(description.clone()),
         session_id: id.to_owned(),
         directory_digest: agent.local_directory().digest(),
+        reports_readiness: true,
     };
     let opened = timeout(RPC_TIMEOUT, async {
         let mut stream = client.session(request).await?.into_inner();
@@ -117,6 +120,7 @@ async fn open<'a>(
         node: watch::Sender::default(),
         unapplied: AtomicBool::default(),
         unapplied_keys: watch::Sender::default(),
+        readiness_asked: Notify::new(),
     };
     info!(manager = addr, "opened a session with the manager");
     session.handle(first).await?;
@@ -154,6 +158,7 @@ impl Session<'_> {
             ended = self.receive_assignments() => ended,
             ended = self.report_states() => ended,
             ended = self.publish_logs() => ended,
+            ended = self.report_readiness() => ended,
             ended = self.watch_description() => ended,
         };
         match ended {
@@ -210,6 +215,10 @@ impl Session<'_> {
     }
 
     async fn handle(&self, message: pb::SessionMessage) -> Result<(), Status> {
+        if message.wants_readiness {
+            self.readiness_asked.notify_one();
+            return Ok(());
+        }
         // The phase comes first: it decides whether gossip and tasks may send outside the tunnel.
         if !message.directory.is_empty() {
             self.update_directory(&message.directory).await?;
@@ -373,6 +382,21 @@ impl Session<'_> {
         match logs::listen(&self.agent.worker, &self.agent.identity.node_id, channel).await {
             Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
             ended => ended,
+        }
+    }
+
+    async fn report_readiness(&self) -> UntilFailure {
+        loop {
+            self.readiness_asked.notified().await;
+            let json = self.agent.worker.executor().readiness().await;
+            let Some(channel) = self.agent.channel.borrow().clone() else {
+                continue;
+            };
+            let report = with_deadline(pb::ReadinessReport { json });
+            // The manager asks again.
+            if let Err(status) = ReadinessClient::new(channel).report(report).await {
+                debug!(%status, "failed to report this node's readiness");
+            }
         }
     }
 

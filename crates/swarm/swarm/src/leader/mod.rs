@@ -163,6 +163,7 @@ fn services(
     use pb::log_broker_server::LogBrokerServer;
     use pb::logs_server::LogsServer;
     use pb::raft_membership_server::RaftMembershipServer;
+    use pb::readiness_server::ReadinessServer;
     use pb::resource_allocator_server::ResourceAllocatorServer;
 
     let certificates =
@@ -178,9 +179,10 @@ fn services(
     };
     let nodes = access::require(cluster, ANY_NODE);
     let managers = access::require(cluster, MANAGERS);
-    // `Certificates` checks callers itself: a node that joins has no certificate yet.
+    // `Certificates` checks callers itself: a node that joins has no certificate yet. So does `Readiness`, whose calls differ in their roles.
     Routes::new(pb::ca_server::CaServer::new(certificates.clone()))
         .add_service(pb::node_ca_server::NodeCaServer::new(certificates))
+        .add_service(ReadinessServer::new(dispatcher.readiness.clone()))
         .add_service(DispatcherServer::with_interceptor(
             dispatcher,
             nodes.clone(),

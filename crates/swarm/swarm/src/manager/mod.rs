@@ -31,7 +31,6 @@ mod succession;
 mod tests;
 mod watch_service;
 
-use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -40,6 +39,7 @@ use std::time::Duration;
 use raft_store::{External, Start, State, Store};
 use swarm_wire::pb;
 use swarm_wire::pb::logs_client::LogsClient;
+use swarm_wire::pb::readiness_client::ReadinessClient;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -285,45 +285,14 @@ impl Manager {
         self.0.engines.open(node_id).await
     }
 
-    /// Asks nodes of releases before 0.4.0 a question, through the log broker. Returns the answers
-    /// by node, as far as they have arrived within `time`: the last part of one may be missing.
-    pub async fn ask(
-        &self,
-        nodes: Vec<String>,
-        question: &str,
-        time: Duration,
-    ) -> Result<BTreeMap<String, Vec<u8>>, Status> {
-        const MAX_ANSWER: usize = 8 << 20;
-        const MAX_TOTAL: usize = 64 << 20;
-        let selector = pb::LogSelector {
-            node_ids: nodes,
-            task_ids: vec![format!("{}{question}", crate::rpc::QUESTION)],
-            ..Default::default()
+    /// Returns what [`Executor::readiness`](crate::agent::Executor::readiness) says on a node now. It asks by way of the
+    /// leader, so it needs no engine stream.
+    pub async fn readiness(&self, node_id: &str) -> Result<Vec<u8>, Status> {
+        let request = pb::AskReadinessRequest {
+            node_id: node_id.to_owned(),
         };
-        // No line of any task, from nodes that take it for a subscription.
-        let options = pb::LogSubscriptionOptions {
-            tail: -1,
-            streams: vec![pb::LogStream::Stdout.into()],
-            ..Default::default()
-        };
-        let mut parts = self.subscribe_logs(selector, options).await?;
-        let (mut answers, mut total) = (BTreeMap::<String, Vec<u8>>::new(), 0);
-        let read = async {
-            // An error at the end names the nodes that are down.
-            while let Ok(Some(message)) = parts.message().await {
-                for part in message.messages {
-                    let answer = answers
-                        .entry(part.context.unwrap_or_default().node_id)
-                        .or_default();
-                    if answer.len() < MAX_ANSWER && total < MAX_TOTAL {
-                        total += part.data.len();
-                        answer.extend(part.data);
-                    }
-                }
-            }
-        };
-        let _ = tokio::time::timeout(time, read).await;
-        Ok(answers)
+        let mut leader = ReadinessClient::new(self.0.leadership.client());
+        Ok(leader.ask(request).await?.into_inner().json)
     }
 
     /// Stops everything and closes the store. Returns when the port is free. A leader lets another manager take its place first.

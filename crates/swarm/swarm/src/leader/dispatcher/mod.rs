@@ -7,6 +7,7 @@ mod directory;
 mod liveness;
 pub(super) mod node_sessions;
 pub(super) mod node_status;
+mod readiness;
 mod ready_nodes;
 mod session_stream;
 mod sessions;
@@ -29,6 +30,7 @@ use tracing::{debug, info, warn};
 use self::assignment_stream::dispatcher_stopped;
 use self::directory::Publisher;
 use self::node_sessions::NodeSessions;
+use self::readiness::Readiness;
 use self::ready_nodes::{ReadyNode, ReadyNodes};
 use self::session_stream::must_disconnect;
 use self::sessions::Sessions;
@@ -51,6 +53,7 @@ pub(crate) struct Dispatcher {
     sessions: Arc<Sessions>,
     ready_nodes: ReadyNodes,
     directory: Publisher,
+    pub(super) readiness: Readiness,
     reports: Arc<Reports>,
     background: Background,
 }
@@ -95,8 +98,8 @@ impl Dispatcher {
             }
         });
         Self {
+            readiness: Readiness::new(cluster.clone(), background.clone()),
             cluster,
-
             directory,
             sessions,
             ready_nodes,
@@ -242,7 +245,9 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
         let caller = caller(&request)?;
         let mut request = request.into_inner();
         let known_digest = std::mem::take(&mut request.directory_digest);
+        let can_report = request.reports_readiness;
         let session_id = self.register(&caller, request).await?;
+        let reporter = self.readiness.add(&caller.node_id, can_report);
         let directory = self.directory.subscribe(known_digest);
         let (sink, stream) = mpsc::channel(1);
         let dispatcher = self.clone();
@@ -253,9 +258,11 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
                 &caller.node_id,
                 &session_id,
                 directory,
+                &reporter.asked,
                 &sink,
             );
             let ended = dispatcher.background.until_stopping(messages).await;
+            dispatcher.readiness.remove(&caller.node_id, &reporter);
             let ended = ended.unwrap_or_else(|| Some(must_disconnect()));
             debug!(node.id = caller.node_id, ?ended, "session stream ended");
             if let Some(status) = ended {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use raft_store::{State, Status as Group};
 use swarm_wire::pb;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tonic::Status;
 
 use super::directory::Subscription;
@@ -24,6 +24,7 @@ pub async fn run(
     node_id: &str,
     session_id: &str,
     mut directory: Subscription,
+    readiness_asked: &Notify,
     sink: &mpsc::Sender<Result<pb::SessionMessage, Status>>,
 ) -> Option<Status> {
     let mut changed = sessions.subscribe_node(node_id);
@@ -57,6 +58,13 @@ pub async fn run(
             _ = changed.changed() => {}
             _ = group.changed() => {}
             () = directory.changed() => {}
+            () = readiness_asked.notified() => {
+                let message = pb::SessionMessage {
+                    wants_readiness: true,
+                    ..Default::default()
+                };
+                sink.send(Ok(message)).await.ok()?;
+            }
             () = sink.closed() => return None,
         }
     }
@@ -122,6 +130,7 @@ impl Contents {
             network_bootstrap_keys: self.cluster.network_bootstrap_keys.clone(),
             root_ca: root_ca.map(|ca| ca.ca_cert.clone()).unwrap_or_default(),
             directory,
+            wants_readiness: false,
         }
     }
 }

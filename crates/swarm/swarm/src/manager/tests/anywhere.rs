@@ -37,6 +37,10 @@ impl Executor for Recorder {
         true
     }
 
+    async fn readiness(&self) -> Vec<u8> {
+        vec![self.key]
+    }
+
     fn controller(&self, _: Arc<pb::Task>, _: Arc<dyn Dependencies>) -> Box<dyn TaskController> {
         unreachable!("the swarm has no tasks")
     }
@@ -182,4 +186,37 @@ async fn a_node_without_the_tunnel_gets_no_directory_and_is_refused_while_it_run
         .issue_node_certificate(request)
         .await;
     assert_eq!(refused.unwrap_err().message(), NEEDS_TUNNEL);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_manager_learns_the_readiness_of_a_node_without_an_engine_stream() {
+    let swarm = Swarm::new().await;
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    for (dir, key) in dirs.iter().zip([1, 2]) {
+        let (agent, _) = start(&swarm, dir, key).await;
+        let id = agent.status().borrow().node.clone().unwrap().id;
+        assert!(!swarm.manager.has_engine(&id));
+        for _ in 0..2 {
+            assert_eq!(swarm.manager.readiness(&id).await.unwrap(), [key]);
+        }
+        assert!(!agent.status().borrow().managers.is_empty());
+
+        let cluster_id = &swarm.identity.cluster_id;
+        let worker = swarm.channel("other", crate::ca::WORKER, cluster_id).await;
+        let mut worker = pb::readiness_client::ReadinessClient::new(worker);
+        let refusal = worker.ask(pb::AskReadinessRequest { node_id: id }).await;
+        assert_eq!(refusal.unwrap_err().code(), tonic::Code::PermissionDenied);
+        agent.stop(false).await;
+    }
+
+    // A node of 0.6.0 opens its session like this.
+    let mut outdated = swarm.worker("outdated").await;
+    let _session = outdated
+        .session(pb::SessionRequest::default())
+        .await
+        .unwrap();
+    let refusal = swarm.manager.readiness("outdated").await.unwrap_err();
+    assert_eq!(refusal.code(), tonic::Code::FailedPrecondition);
+    let refusal = swarm.manager.readiness("absent").await.unwrap_err();
+    assert_eq!(refusal.code(), tonic::Code::Unavailable);
 }
