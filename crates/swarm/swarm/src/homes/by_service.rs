@@ -1,6 +1,4 @@
-//! The records of 0.5.0. `homes/SERVICE` has a node's id for each slot number.
-//!
-//! While a manager of that release may lead, the leader writes them too, and takes over what that release changes in them.
+//! Migrates the stored records of 0.5.0. `homes/SERVICE` has a node's id for each slot number.
 
 use raft_store::{Error, State};
 use swarm_wire::pb;
@@ -8,13 +6,11 @@ use swarm_wire::pb;
 use super::choice::slots_with_data;
 use super::places;
 use super::record::{self, User};
-use super::spec::is_job;
-use crate::ext::{NodeExt as _, ServiceExt as _};
-use crate::labels::ENGINE_ID;
+use crate::ext::ServiceExt as _;
 use crate::pass::Pass;
 use crate::records::{self, Entries};
 
-pub(super) const PREFIX: &str = "homes/";
+const PREFIX: &str = "homes/";
 /// The entries with the service's id, and with the names of its volumes.
 const SERVICE: &str = "service";
 const VOLUMES: &str = "volumes";
@@ -23,17 +19,11 @@ pub(super) fn service_of(record: &pb::Resource) -> Option<&str> {
     record.annotations.as_ref()?.name.strip_prefix(PREFIX)
 }
 
-pub(super) fn has_older_manager(state: &State) -> bool {
-    state.nodes.values().any(|node| {
-        node.role() == pb::NodeRole::Manager
-            && node.runs_pontoon()
-            && !ENGINE_ID.is_set(&node.description)
-    })
-}
-
+/// Moves what a service's record says into the records of the nodes.
 pub(super) fn import(pass: &mut Pass, name: &str) -> Result<(), Error> {
     let state = pass.state().clone();
-    let Some(entries) = records::read(&state, &format!("{PREFIX}{name}")) else {
+    let record_name = format!("{PREFIX}{name}");
+    let Some(entries) = records::read(&state, &record_name) else {
         return Ok(());
     };
     let service = described_service(&state, name, entries);
@@ -61,7 +51,7 @@ pub(super) fn import(pass: &mut Pass, name: &str) -> Result<(), Error> {
             record::claim(pass, &user(slot), &places, node)?;
         }
     }
-    Ok(())
+    records::remove(pass, &record_name)
 }
 
 /// Returns the service, or a stand-in with the record's volumes if it was removed or has other volumes now.
@@ -99,30 +89,4 @@ fn described_service(state: &State, name: &str, entries: &Entries) -> pb::Servic
         spec: Some(spec),
         ..Default::default()
     }
-}
-
-pub(super) fn export(pass: &mut Pass, service: &pb::Service) -> Result<(), Error> {
-    let name = format!("{PREFIX}{}", service.name());
-    let slots = slots_with_data(pass.state(), service);
-    let is_new = records::read(pass.state(), &name).is_none();
-    if service.spec.as_ref().is_some_and(is_job) || is_new && slots.is_empty() {
-        return Ok(());
-    }
-    let mut entries = Entries::from_iter(
-        slots
-            .into_iter()
-            .map(|(slot, node)| (slot.to_string(), node)),
-    );
-    entries.insert(SERVICE.into(), service.id.clone());
-    entries.insert(
-        VOLUMES.into(),
-        places::volume_names(service.task_spec()).join("/"),
-    );
-    records::write(pass, &name, entries)
-}
-
-pub(super) fn remove_all(pass: &mut Pass) -> Result<(), Error> {
-    let state = pass.state().clone();
-    let mut all = records::with_prefix(&state, PREFIX);
-    all.try_for_each(|(service, _)| records::remove(pass, &format!("{PREFIX}{service}")))
 }

@@ -7,10 +7,10 @@ use raft_store::{Error, State, Tx};
 use swarm_wire::pb;
 
 use super::choice::{home, is_waiting, present_tie};
+use super::places;
 use super::record::{self, VOLUME};
 use super::spec::width;
 use super::tie::{Tie, tie};
-use super::{by_service, places};
 use crate::ext::{ServiceExt as _, TaskExt as _};
 use crate::pass::Pass;
 use crate::records::{self, Entries};
@@ -18,7 +18,7 @@ use crate::records::{self, Entries};
 /// A record's name with its new entries.
 pub type Change = (String, Entries);
 
-/// Runs `f` on a copy of the state, which has all that a leader of 0.5.0 has recorded.
+/// Runs `f` on a copy of the state.
 fn draft(state: &State, f: impl FnOnce(&mut Pass) -> Result<(), Error>) -> Result<State, Error> {
     let now = SystemTime::now();
     let mut tx = Tx::new(state.clone(), now);
@@ -27,9 +27,6 @@ fn draft(state: &State, f: impl FnOnce(&mut Pass) -> Result<(), Error>) -> Resul
         now,
         new_id: &mut crate::id::new_id,
     };
-    for (service, _) in records::with_prefix(state, by_service::PREFIX) {
-        by_service::import(&mut pass, service)?;
-    }
     f(&mut pass)?;
     Ok(tx.state().clone())
 }
@@ -77,15 +74,11 @@ pub fn release(
                 record::claim(pass, &user, &places::written(task), to)?;
             }
         }
-        if by_service::has_older_manager(&state) {
-            by_service::export(pass, service)?;
-        }
         Ok(())
     })?;
     let mut changed = changes(state, &after, records::NODE);
     // Between two writes, the task must not be free.
     changed.sort_by_key(|(name, _)| to.is_none_or(|to| *name != records::of_node(to)));
-    changed.extend(changes(state, &after, by_service::PREFIX));
     Ok(has_waited.then_some(changed))
 }
 

@@ -29,4 +29,4 @@ pub use self::record::node_name;
 pub use self::spec::LABEL;
 pub use self::tie::{DEFAULTS, stays_by_default};
 pub(crate) use self::tie::{Tie, stays};
-pub(crate) use self::upkeep::{Upkeep, is_about_homes};
+pub(crate) use self::upkeep::{Upkeep, is_about_homes, remember};

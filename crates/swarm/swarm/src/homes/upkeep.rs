@@ -18,12 +18,11 @@ const MAX_REMOVED: usize = 1000;
 
 #[derive(Default)]
 pub(crate) struct Upkeep {
-    /// The services of 0.5.0's records that have changed.
+    /// The services that still have a record of 0.5.0.
     imports: BTreeSet<String>,
     /// The users of copies that have changed.
     users: BTreeSet<record::User>,
     stays_by_default: bool,
-    has_older_manager: bool,
 }
 
 fn data_of(record: &pb::Resource) -> impl Iterator<Item = (&str, DataCopy)> {
@@ -65,18 +64,11 @@ impl Upkeep {
 
     /// Returns the ids of the services to reconcile. `nodes` are those that have changed.
     pub fn run(&mut self, pass: &mut Pass, nodes: &BTreeSet<String>) -> Result<Vec<String>, Error> {
-        let before = (self.stays_by_default, self.has_older_manager);
-        self.stays_by_default = stays_by_default(pass.state());
-        if !nodes.is_empty() {
-            self.has_older_manager = by_service::has_older_manager(pass.state());
-        }
-        let imports = std::mem::take(&mut self.imports);
-        for service in &imports {
-            by_service::import(pass, service)?;
-        }
-        let has_switched = before != (self.stays_by_default, self.has_older_manager);
-        if !self.has_older_manager && (has_switched || !imports.is_empty()) {
-            by_service::remove_all(pass)?;
+        let stays = stays_by_default(pass.state());
+        let has_switched = self.stays_by_default != stays;
+        self.stays_by_default = stays;
+        for service in std::mem::take(&mut self.imports) {
+            by_service::import(pass, &service)?;
         }
         if !nodes.is_empty() {
             follow_nodes(pass, nodes)?;
@@ -89,60 +81,57 @@ impl Upkeep {
         }
         Ok(services.iter().map(|service| service.id.clone()).collect())
     }
+}
 
-    /// Records the nodes on which the service's tasks have started.
-    pub fn remember(&self, pass: &mut Pass, service: &pb::Service) -> Result<(), Error> {
-        let state = pass.state().clone();
-        let Some(spec) = &service.spec else {
-            return Ok(());
+/// Records the nodes on which the service's tasks have started.
+pub(crate) fn remember(pass: &mut Pass, service: &pb::Service) -> Result<(), Error> {
+    let state = pass.state().clone();
+    let Some(spec) = &service.spec else {
+        return Ok(());
+    };
+    let is_tied = tie(&state, spec).is_some();
+    if !is_tied && !is_job(spec) {
+        return Ok(());
+    }
+    let mut tasks = Vec::from_iter(
+        state
+            .service_tasks(&service.id)
+            .filter(|task| task.should_run()),
+    );
+    tasks.sort_by_key(|task| task.meta.and_then(|meta| time(&meta.created_at?)));
+    // Only a slot's newest task counts: the slot may have been released from the node of an older one.
+    let newest = BTreeMap::from_iter(tasks.into_iter().map(|task| (places::user(task), task)));
+    for (user, task) in newest {
+        let node = state.nodes.get(&task.node_id);
+        let is_in_use = node.is_some_and(|node| !node.evicts_tasks() && !node.is_silent());
+        let has_started =
+            (pb::TaskState::Starting..=pb::TaskState::Failed).contains(&task.observed());
+        let places = places::written(task);
+        let is_recorded = |place: &String| {
+            record::copy(&state, &task.node_id, place)
+                .is_some_and(|copy| copy.users.contains(&user))
         };
-        let is_tied = tie(&state, spec).is_some();
-        if !is_tied && !is_job(spec) {
-            return Ok(());
+        if !is_in_use || !has_started {
+            continue;
         }
-        let mut tasks = Vec::from_iter(
-            state
-                .service_tasks(&service.id)
-                .filter(|task| task.should_run()),
-        );
-        tasks.sort_by_key(|task| task.meta.and_then(|meta| time(&meta.created_at?)));
-        // Only a slot's newest task counts: the slot may have been released from the node of an older one.
-        let newest = BTreeMap::from_iter(tasks.into_iter().map(|task| (places::user(task), task)));
-        for (user, task) in newest {
-            let node = state.nodes.get(&task.node_id);
-            let is_in_use = node.is_some_and(|node| !node.evicts_tasks() && !node.is_silent());
-            let has_started =
-                (pb::TaskState::Starting..=pb::TaskState::Failed).contains(&task.observed());
-            let places = places::written(task);
-            let is_recorded = |place: &String| {
-                record::copy(&state, &task.node_id, place)
-                    .is_some_and(|copy| copy.users.contains(&user))
-            };
-            if !is_in_use || !has_started {
-                continue;
-            }
-            // A job is released for one run. The next one needs the data again.
-            for mount in places::sought(&state, task)
-                .iter()
-                .filter(|_| user.is_job())
-            {
-                for (node, copy) in record::copies(&state, &mount.place) {
-                    if copy.left.contains(&user) && copy.has_service() {
-                        record::change(pass, node, &mount.place, |copy| {
-                            copy.left.retain(|other| *other != user)
-                        })?;
-                    }
+        // A job is released for one run. The next one needs the data again.
+        for mount in places::sought(&state, task)
+            .iter()
+            .filter(|_| user.is_job())
+        {
+            for (node, copy) in record::copies(&state, &mount.place) {
+                if copy.left.contains(&user) && copy.has_service() {
+                    record::change(pass, node, &mount.place, |copy| {
+                        copy.left.retain(|other| *other != user)
+                    })?;
                 }
             }
-            if is_tied && !places.iter().all(is_recorded) {
-                record::claim(pass, &user, &places, &task.node_id)?;
-            }
         }
-        if self.has_older_manager {
-            by_service::export(pass, service)?;
+        if is_tied && !places.iter().all(is_recorded) {
+            record::claim(pass, &user, &places, &task.node_id)?;
         }
-        Ok(())
     }
+    Ok(())
 }
 
 fn follow_nodes(pass: &mut Pass, changed: &BTreeSet<String>) -> Result<(), Error> {

@@ -167,7 +167,7 @@ impl Orchestrator {
             return reaper::reap_removed_service(pass, id);
         };
         task::update_labels(pass, &service)?;
-        self.homes.remember(pass, &service)?;
+        homes::remember(pass, &service)?;
         images::remember_rollback(pass, &service)?;
         match service.spec.as_ref().and_then(|spec| spec.mode.as_ref()) {
             Some(Mode::Replicated(_)) => replicated::reconcile(memory, pass, &service)?,

@@ -396,30 +396,14 @@ fn only_an_exit_during_an_outage_is_no_completion() {
 }
 
 #[test]
-fn records_of_0_5_0_are_taken_over_and_kept_for_its_managers() {
-    let mut sim = Simulation::new(2);
-    sim.change_node("n1", |node| {
-        node.set_role(pb::NodeRole::Manager);
-        let description = node.description.get_or_insert_default();
-        description.engine.get_or_insert_default().engine_version = "28.5.2+pontoon.0.5.0".into();
-    });
-    let former = [("service", "removed"), ("volumes", "data"), ("1", "n2")];
-    let former = records::Entries::from(former.map(|(key, value)| (key.into(), value.into())));
-    write(&mut sim, "homes/former", former);
-    sim.service("db", 1, keeper("data"));
-    assert_eq!(outcome(&mut sim, "db"), "n2");
-
-    // This is how that release carries out `release --to`.
-    sim.set_availability("n2", Availability::Drain);
-    sim.run();
-    let mut entries = records::read(&sim.state, "homes/db").unwrap().clone();
-    assert_eq!(entries.insert("1".into(), "n1".into()).unwrap(), "n2");
-    write(&mut sim, "homes/db", entries);
-    assert_eq!(outcome(&mut sim, "db"), "n1");
-
-    sim.change_node("n1", |node| describe(node, "h1", "upgraded"));
-    sim.set_availability("n1", Availability::Drain);
-    sim.set_availability("n2", Availability::Active);
-    assert!(outcome(&mut sim, "db").starts_with("waits for its volumes on node h1"));
-    assert_eq!(records::with_prefix(&sim.state, "homes/").count(), 0);
+fn records_of_0_5_0_are_taken_over_and_removed() {
+    for holder in ["n1", "n2"] {
+        let mut sim = Simulation::new(2);
+        let former = [("service", "removed"), ("volumes", "data"), ("1", holder)];
+        let former = records::Entries::from(former.map(|(key, value)| (key.into(), value.into())));
+        write(&mut sim, "homes/former", former);
+        sim.service("db", 1, keeper("data"));
+        assert_eq!(outcome(&mut sim, "db"), holder);
+        assert_eq!(records::with_prefix(&sim.state, "homes/").count(), 0);
+    }
 }
