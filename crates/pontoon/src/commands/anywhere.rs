@@ -27,8 +27,8 @@ pub fn command() -> Command {
         .long_about(
             "Move all traffic between the nodes into the tunnel, or change its ports.\n\n\
              First open both ports on the managers. If a node that is up does not reach the \
-             tunnel, the command names it and goes back. It refuses while a node of Docker or of \
-             an earlier release is a member. No task is replaced.",
+             tunnel, the command names it and goes back. It refuses while a node of Docker \
+             is a member. No task is replaced.",
         )
         .arg(port("port").help("UDP port of every node [default: as before, at first 6783]"))
         .arg(port("tcp-port").help(

@@ -43,7 +43,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     }
     if !silent.is_empty() {
         let nodes = printable(&silent.join(", "));
-        eprintln!("No containers from {nodes}: down, or running Docker or an older release");
+        eprintln!("No containers from {nodes}: down, or running Docker");
     }
     if let Some(name) = matches.get_one::<String>("name") {
         policies.retain(|policy| policy.stack == *name || policy.name == *name);

@@ -5,7 +5,6 @@
 
 use engine_types::{Error, Result, id, volume};
 use swarm::homes;
-use swarm::labels::ENGINE_ID;
 use swarm::standalone::{Rank, Refusal, explain};
 
 use crate::compose::{self, Company};
@@ -71,7 +70,7 @@ pub fn choose(
     search.follow_folders(&mut left);
     search.follow_paths(&mut left)?;
     search.settle_volumes(&mut left)?;
-    // Older releases announce no plugins. If no node has one, the engine's error names it.
+    // If no node has a plugin, the engine's error names it.
     for (kind, name) in &needs.drivers {
         left.prefer(&format!("plugin {name}"), |(node, _)| {
             node.has_plugin(kind, name)
@@ -469,15 +468,7 @@ impl<'a> Search<'a> {
     /// architecture. Returns `None` if the node lacks only the image.
     fn rank(&self, (node, inventory): &'a Node) -> Result<Option<(Ranking, &'a Image)>, Refusal> {
         let rank = self.planner.rank(&node.id, "")?;
-        // Nodes up to 0.5.0 get an image by its digest only from a registry.
-        let described = self.index.state.nodes.get(&node.id);
-        let is_current = described.is_some_and(|node| ENGINE_ID.is_set(&node.description));
-        let sent = self
-            .survey
-            .own
-            .image
-            .iter()
-            .filter(|_| is_current || !self.needs.question.image.contains('@'));
+        let sent = self.survey.own.image.iter();
         let images = Vec::from_iter(sent.chain(&inventory.image));
         let native = images
             .iter()

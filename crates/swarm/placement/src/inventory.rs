@@ -1,4 +1,4 @@
-//! What a manager asks a node before it places a container, and the answer. Nodes of 0.4.0 leave out the later fields.
+//! What a manager asks a node before it places a container, and the answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

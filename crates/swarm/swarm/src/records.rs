@@ -1,7 +1,7 @@
 //! Facts that SwarmKit's objects have no place for.
 //!
-//! A record is one of SwarmKit's generic resources, and its entries are that resource's labels. Docker's managers and older
-//! releases keep it without showing it. A writer keeps the entries that it does not know.
+//! A record is one of SwarmKit's generic resources, and its entries are that resource's labels. Docker's managers
+//! keep it without showing it. A writer keeps the entries that it does not know.
 
 use std::collections::BTreeMap;
 

@@ -94,9 +94,7 @@ pub fn gaps(traffic: &Traffic) -> Vec<String> {
     }
     if !traffic.silent.is_empty() {
         let nodes = printable(&traffic.silent.join(", "));
-        gaps.push(format!(
-            "No flows from {nodes}: down, or running Docker or an older release"
-        ));
+        gaps.push(format!("No flows from {nodes}: down, or running Docker"));
     }
     if traffic.lost_records > 0 || traffic.lost_packets > 0 {
         gaps.push(format!(

@@ -187,7 +187,7 @@ impl Anywhere {
         // A directory that cannot be read must not count as a switch that is off.
         state.set_directory(self.stored_directory()?);
         state.node.clone_from(&identity.node_id);
-        state.key.follow_certificate(&self.dir, identity);
+        state.key.follow_certificate(identity);
         state.host = Some((addresses, followed));
         self.apply(&mut state).await;
         Ok(())
@@ -196,7 +196,7 @@ impl Anywhere {
     /// A node whose daemon is away learns no new key, and would lose its tasks. So a change waits for such nodes, for a while.
     async fn key_to_report(&self, identity: &Identity) -> PublicKey {
         let mut state = self.state.lock().await;
-        let wanted = state.key.follow_certificate(&self.dir, identity);
+        let wanted = state.key.follow_certificate(identity);
         let in_use = state
             .key
             .in_use

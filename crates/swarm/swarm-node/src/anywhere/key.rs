@@ -17,9 +17,6 @@ struct KeyFile {
     /// The id of the node that owns the key.
     node: String,
     key: HostKey,
-    /// In the file of 0.4.0: the key that followed from the certificate at the upgrade.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    derived_at_upgrade: Option<PublicKey>,
 }
 
 impl json::Record for KeyFile {
@@ -57,39 +54,25 @@ pub struct Key {
 impl Key {
     /// Finds the key of a tunnel that has outlasted the daemon.
     pub fn restore(dir: &Path, exec_root: &Path, node: &str) -> Self {
-        let of_older_release =
-            KeyFile::load(dir, node).filter(|file| file.derived_at_upgrade.is_none());
+        // 0.4.0 has stored a key on the disk. If that is still in use, the exec root has it too.
+        let on_disk = dir.join(NAME);
+        if let Err(error) = disk::remove_file(&on_disk, Survives::PowerCut) {
+            warn!(%error, file = %on_disk.display(), "cannot remove a previous key of the tunnel");
+        }
         let mut key = Self {
             exec_root: exec_root.into(),
             ..Self::default()
         };
-        if let Some(file) = of_older_release.or_else(|| KeyFile::load(exec_root, node)) {
+        if let Some(file) = KeyFile::load(exec_root, node) {
             key.claim = Claim::Granted;
             key.set(node, Some(file.key));
         }
         key
     }
 
-    /// Returns the public key to report. The key that 0.4.0 has stored in `dir` stays until the next certificate, because nodes
-    /// of that release lose packets at a change. With autolock, it goes at once.
-    pub fn follow_certificate(&mut self, dir: &Path, identity: &Identity) -> PublicKey {
-        let mut wanted = HostKey::from(identity.tunnel_key());
-        if let Some(mut file) = KeyFile::load(dir, &identity.node_id) {
-            let path = dir.join(NAME);
-            let mut written = Ok(());
-            if file.derived_at_upgrade.is_none() {
-                file.derived_at_upgrade = wanted.public().ok();
-                written = json::save(&path, &file, Survives::PowerCut);
-            }
-            if file.derived_at_upgrade == wanted.public().ok() && identity.unlock_key().is_none() {
-                wanted = file.key;
-            } else {
-                written = disk::remove_file(&path, Survives::PowerCut);
-            }
-            if let Err(error) = written {
-                warn!(%error, file = %path.display(), "cannot retire the former key of the tunnel: trying again");
-            }
-        }
+    /// Returns the public key to report.
+    pub fn follow_certificate(&mut self, identity: &Identity) -> PublicKey {
+        let wanted = HostKey::from(identity.tunnel_key());
         // Any 32 bytes are a key.
         self.wanted.insert(wanted).public().unwrap_or_default()
     }
@@ -117,7 +100,6 @@ impl Key {
                 &KeyFile {
                     node: node.into(),
                     key,
-                    derived_at_upgrade: None,
                 },
                 Survives::Crash,
             ),
@@ -125,6 +107,31 @@ impl Key {
         };
         if let Err(error) = written {
             warn!(%error, file = %path.display(), "cannot keep the tunnel's key for the next daemon");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_0_4_0_has_stored_leaves_the_disk_and_stays_in_use_while_it_is_listed() {
+        let [dir, exec_root] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [previous, next] = [[1; 32], [2; 32]].map(HostKey::from);
+        let file = KeyFile {
+            node: "n1".into(),
+            key: previous.clone(),
+        };
+        for dir in [&dir, &exec_root] {
+            json::save(&dir.path().join(NAME), &file, Survives::Crash).unwrap();
+        }
+        let mut key = Key::restore(dir.path(), exec_root.path(), "n1");
+        assert!(!dir.path().join(NAME).exists());
+        key.wanted = Some(next.clone());
+        for listed in [previous, next] {
+            key.follow_directory("n1", listed.public().ok());
+            assert!(key.in_use == Some(listed));
         }
     }
 }

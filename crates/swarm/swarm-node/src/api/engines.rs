@@ -95,7 +95,7 @@ fn check(manager: &Manager, node: &pb::Node) -> Result<()> {
         Some(true) => return Ok(()),
         Some(false) => "refuses requests of managers (--manager-access=false)",
         None if node.name().is_empty() => "has not finished joining",
-        None => "runs Docker or an earlier release of Pontoon",
+        None => "runs Docker",
     };
     Err(Error::unavailable(format!("node {} {problem}", name(node))))
 }

@@ -122,10 +122,10 @@ impl Cluster {
         names: Option<Vec<String>>,
     ) -> Result<BTreeMap<String, BTreeMap<String, bool>>> {
         let is_ready = |status: &pb::NodeStatus| status.state() == pb::node_status::State::Ready;
-        let nodes = view.nodes.values().filter(|node| {
-            node.status.as_ref().is_some_and(is_ready)
-                && swarm::labels::ENGINE_ID.is_set(&node.description)
-        });
+        let nodes = view
+            .nodes
+            .values()
+            .filter(|node| node.status.as_ref().is_some_and(is_ready));
         let nodes = nodes.map(|node| node.id.clone()).collect();
         let answers = self
             .ask(nodes, &Question::Volumes { names }, NODE_TIMEOUT)
@@ -194,11 +194,7 @@ impl Cluster {
         name: &str,
         entries: Entries,
     ) -> Result<()> {
-        match self.control()?.write_record(view, name, entries).await {
-            Err(status) if status.code() == tonic::Code::Unimplemented => Err(Error::unavailable(
-                "the leader runs an earlier release: upgrade all managers",
-            )),
-            written => written.map_err(errors::from_status),
-        }
+        let written = self.control()?.write_record(view, name, entries).await;
+        written.map_err(errors::from_status)
     }
 }

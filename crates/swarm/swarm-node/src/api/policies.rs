@@ -110,7 +110,7 @@ fn add_services(inventory: &mut Inventory, view: &State, silent: &BTreeMap<Strin
                 && let Some(node) = silent.get(&task.node_id)
             {
                 subject.warnings.push(format!(
-                    "its task on {node} may be open: that node is down, or runs Docker or an older release"
+                    "its task on {node} may be open: that node is down, or runs Docker"
                 ));
             }
         }

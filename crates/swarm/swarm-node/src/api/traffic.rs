@@ -74,7 +74,7 @@ impl Cluster {
         let answer = answers.into_values().min_by_key(Result::is_err);
         let silent = || {
             Error::unavailable(format!(
-                "node {node} does not answer: it is unknown or down, refuses, or runs Docker or an older release"
+                "node {node} does not answer: it is unknown or down, refuses, or runs Docker"
             ))
         };
         answer.ok_or_else(silent)?.map_err(Error::invalid)

@@ -15,7 +15,7 @@ use super::shared::{Shared, Status};
 use crate::engine_stream::{Connections, offer};
 
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
-/// How often to look whether a manager of Docker or of an earlier release has been upgraded.
+/// How often to look whether a manager of Docker has moved to Pontoon.
 const UPGRADE_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(agent: &Shared, api: &Connections, to_others: bool) {

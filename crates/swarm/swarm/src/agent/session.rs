@@ -109,7 +109,7 @@ async fn open<'a>(
     }
     if first.directory.is_empty() && agent.has_tunnel() {
         warn!(
-            "the leader does not know `pontoon swarm anywhere`: this node keeps its tunnel, but learns of no changes. Upgrade the managers"
+            "the leader runs Docker, which does not know `pontoon swarm anywhere`: this node keeps its tunnel, but learns of no changes. Move the managers to Pontoon"
         );
     }
     let session = Session {

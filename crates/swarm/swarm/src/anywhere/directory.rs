@@ -54,15 +54,14 @@ pub struct Member {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Difference {
     switch: Switch,
-    /// A leader of 0.4.0 does not send it.
-    last_off: Option<u64>,
+    last_off: u64,
     /// Whether `members` replaces all that the node knows.
     complete: bool,
     /// A removed member is `None`.
     members: BTreeMap<String, Option<Member>>,
 }
 
-/// Keeps the digest the same as in 0.4.0.
+/// The digest covers the JSON, so every release has to leave out the same fields.
 fn is_never(time: &u64) -> bool {
     *time == 0
 }
@@ -110,7 +109,7 @@ impl Directory {
         }
         let difference = Difference {
             switch: self.switch,
-            last_off: Some(self.last_off),
+            last_off: self.last_off,
             complete: known.is_none(),
             members,
         };
@@ -119,12 +118,12 @@ impl Directory {
 
     pub(crate) fn apply(&mut self, difference: Difference) {
         // The managers may have been restored from a backup that is older than the switch.
-        let is_commanded = difference.last_off.is_none_or(|time| time > self.last_off);
+        let is_commanded = difference.last_off > self.last_off;
         self.is_kept_on =
             self.switch.phase == Phase::On && difference.switch.phase != Phase::On && !is_commanded;
         if !self.is_kept_on {
             self.switch = difference.switch;
-            self.last_off = self.last_off.max(difference.last_off.unwrap_or(0));
+            self.last_off = self.last_off.max(difference.last_off);
         } else if difference.switch.is_off() {
             return;
         } else {

@@ -33,7 +33,7 @@ impl Report {
         TUNNEL.with(self)
     }
 
-    /// Returns `None` for nodes of Docker and of releases without the tunnel.
+    /// Returns `None` for nodes of Docker.
     pub fn of(node: &pb::Node) -> Option<Self> {
         TUNNEL.get(&node.description)
     }

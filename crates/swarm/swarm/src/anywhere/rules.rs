@@ -15,8 +15,8 @@ use crate::ext::NodeExt as _;
 use crate::labels::{LAST_OFF, Labelled as _, Phase, Report, SWITCH, Switch, TUNNEL};
 
 pub(crate) const NEEDS_TUNNEL: &str = "this swarm encrypts all traffic between its nodes \
-    (`pontoon swarm anywhere`), which Docker and earlier releases of Pontoon cannot do: install the \
-    managers' release of Pontoon on this node";
+    (`pontoon swarm anywhere`), which Docker cannot do: install the managers' release of Pontoon \
+    on this node";
 pub(crate) const MANAGERS_NEED: &str = "managers must reach each other directly, also with \
     `pontoon swarm anywhere`. Let the node be a worker, or forward 2377/tcp and the tunnel's ports \
     to it and join with its public address as --advertise-addr";
@@ -40,8 +40,7 @@ pub fn check_members(state: &State) -> Result<(), String> {
     }
     unable.sort();
     Err(format!(
-        "these nodes run Docker or an earlier release of Pontoon: {}. Upgrade them, or remove them \
-         with `docker node rm`",
+        "these nodes run Docker: {}. Move them to Pontoon, or remove them with `docker node rm`",
         unable.join(", ")
     ))
 }

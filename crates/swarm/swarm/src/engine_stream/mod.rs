@@ -18,7 +18,7 @@ pub(crate) use self::node::offer;
 pub use self::node::{Asker, Connections};
 pub use self::pipe::Stream;
 
-/// Whether a node offers its API. `None` for Docker's nodes and those of releases before 0.4.0.
+/// Whether a node offers its API. `None` for Docker's nodes.
 pub fn is_offered(node: &pb::Node) -> Option<bool> {
     crate::labels::MANAGER_ACCESS.get(&node.description)
 }

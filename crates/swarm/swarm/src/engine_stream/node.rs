@@ -33,7 +33,7 @@ pub struct Asker {
 pub type Connections = mpsc::Sender<(UnixStream, Asker)>;
 
 /// Serves the manager `manager_id` by one of `routes` until the connection ends. Fails with
-/// `Unsupported` if the manager is Docker's or of an earlier release.
+/// `Unsupported` if the manager is Docker's.
 pub(crate) async fn offer(
     identity: &Identity,
     manager_id: &str,

@@ -37,7 +37,7 @@ pub const TUNNEL: Label<Report> = Label::new("pontoon.anywhere.tunnel");
 pub const HOST_NETWORKS: Label<Vec<IpNet>> = Label::new("pontoon.host-networks");
 /// On an engine: whether managers may use its API.
 pub const MANAGER_ACCESS: Label<bool> = Label::new("pontoon.manager-access");
-/// On an engine: its id, which belongs to its data root. Releases up to 0.5.0 lack it.
+/// On an engine: its id, which belongs to its data root. A manager of 0.6.0 takes a node without it for an old one.
 pub const ENGINE_ID: Label<String> = Label::new("pontoon.engine-id");
 
 /// Removes the labels that users neither see nor set. Releases have shown the other three, so scripts may read those.

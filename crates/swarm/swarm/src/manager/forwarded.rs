@@ -12,7 +12,7 @@ const ROLE: &str = "forwarded_cert_ou";
 const CLUSTER_ID: &str = "forwarded_cert_org";
 const REMOTE_ADDR: &str = "remote_addr";
 /// Its presence says that the call was forwarded already.
-pub(super) const REDIRECT: &str = "redirect";
+const REDIRECT: &str = "redirect";
 const SECOND_REDIRECT: &str = "pontoon-second-redirect";
 
 /// Lets a call pass two managers, because the first may not know yet that the second leads no

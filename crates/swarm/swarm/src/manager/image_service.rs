@@ -14,7 +14,6 @@ use raft_store::State;
 use swarm_wire::pb;
 use tonic::Status;
 
-use super::forwarded::REDIRECT;
 use crate::ext::TaskExt as _;
 use crate::images::{PATH, Pin, pins_of_services};
 use crate::replica::access::{self, ANY_NODE};
@@ -69,10 +68,6 @@ pub(super) fn add_route(router: Router, cluster: &ClusterStore, source: SourceSl
 impl ImageService {
     fn answer(&self, request: &Request) -> Result<Body, Status> {
         let node_id = access::authorize(&self.cluster, request.extensions(), ANY_NODE)?.node_id;
-        // An older manager forwards unknown calls, on a connection that carries heartbeats.
-        if request.headers().contains_key(REDIRECT) {
-            return Err(Status::unimplemented("images are not forwarded"));
-        }
         let source = self.source.get();
         let source = source.ok_or_else(|| Status::unavailable("the manager is starting"))?;
         let mut parts = request.uri().path().split('/').skip(2);

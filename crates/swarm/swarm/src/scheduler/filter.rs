@@ -165,7 +165,7 @@ impl<'a> Filters<'a> {
         wanted.is_empty() || wanted.iter().any(fits)
     }
 
-    /// Docker's nodes and those of older releases ignore a pin, and run their own image.
+    /// Docker's nodes ignore a pin, and run their own image.
     fn pinned_image(&self, node: &pb::Node) -> bool {
         if let Some(pin) = &self.pin
             && let Some(description) = &node.description

@@ -109,7 +109,7 @@ function nodes({ Nodes, Silent, Anywhere = [] }) {
   return [
     html("h2", {}, several(ring.length, "node")),
     svg("svg", { id: "nodes", viewBox: `0 0 360 ${height + 10}`, role: "img", "aria-label": "Paths between the nodes" }, ...lines, ...dots),
-    ...(Silent.length ? [hint(`No report from ${Silent.join(", ")}: down, or running Docker or an older release.`)] : []),
+    ...(Silent.length ? [hint(`No report from ${Silent.join(", ")}: down, or running Docker.`)] : []),
     list(paths, pathLine),
   ];
 }

@@ -118,7 +118,7 @@ pub fn decide(facts: Facts) -> (Image, Option<String>) {
     }
     let warning = (facts.is_in_registry == Some(false)).then(|| {
         format!(
-            "image {name} is pinned to {:.19}: nodes with Pontoon 0.4.0 or later get it from the managers, and need no registry",
+            "image {name} is pinned to {:.19}: nodes with Pontoon get it from the managers, and need no registry",
             build.id
         )
     });

@@ -93,7 +93,7 @@ impl Publisher {
 /// Tracks which edition one node has.
 pub struct Subscription {
     latest: watch::Receiver<Latest>,
-    /// The digest in the session's request. Docker and earlier releases send none, and get nothing.
+    /// The digest in the session's request. Docker's nodes send none, and get nothing.
     known_digest: Vec<u8>,
     sent: Option<Arc<Edition>>,
 }
