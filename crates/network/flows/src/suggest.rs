@@ -40,8 +40,6 @@ pub struct Label {
     pub rules: String,
     /// Warnings about flows that were left out, or that may not repeat.
     pub notes: Vec<String>,
-    /// The rules have a DNS name or `service /NAME`, which release 0f95895 cannot parse.
-    pub has_new_syntax: bool,
 }
 
 /// A port's number, for sorting, and its text. An empty text stands for a protocol that rules cannot
@@ -149,15 +147,13 @@ pub fn observer(key: &FlowKey) -> &Party {
 
 /// Returns the contacts of each service and container, as a client and as a server.
 fn contacts(traffic: &Traffic) -> BTreeMap<(Workload<'_>, Side), Vec<Contact<'_>>> {
-    let older = traffic.nodes.iter().filter(|node| !node.counts_answers);
-    let older = BTreeSet::from_iter(older.map(|node| &node.name));
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for flow in &traffic.flows {
         let key = &flow.key;
         let Some(port) = port(key) else {
             continue;
         };
-        let failure = failure(flow, !older.contains(&observer(key).node));
+        let failure = failure(flow);
         // If the client's policy has objected, only the server's own record tells what it let in.
         let binds_server = key.seen_by == Side::Server || key.verdict == Verdict::Allowed;
         for (side, own, peer) in [
@@ -195,14 +191,14 @@ fn port(key: &FlowKey) -> Option<Port> {
 }
 
 /// Returns why none of a flow's connections has worked, if that is known.
-fn failure(Flow { key, totals }: &Flow, counts_answers: bool) -> Option<Note> {
+fn failure(Flow { key, totals }: &Flow) -> Option<Note> {
     if key.protocol == LOOKUP {
         return Some(Note::OnlyLookedUp);
     }
     if key.verdict > Verdict::Audited {
         return Some(Note::Dropped);
     }
-    if totals.answered > 0 || !counts_answers {
+    if totals.answered > 0 {
         return None;
     }
     if is_refused(key, totals) {
@@ -249,7 +245,6 @@ fn label(
             seen.insert(who, ports);
         }
     }
-    let mut has_new_syntax = false;
     for Contact {
         peer,
         port,
@@ -286,9 +281,7 @@ fn label(
         if *was_closed {
             notes.add(Note::PartlyRefused, rule(&who(peer), &port.1));
         }
-        let who = who(peer);
-        has_new_syntax |= who == peer.domain || who.starts_with("service /");
-        seen.entry(who).or_default().insert(port.clone());
+        seen.entry(who(peer)).or_default().insert(port.clone());
     }
     for Contact {
         peer,
@@ -311,7 +304,6 @@ fn label(
     Label {
         rules: rules(seen),
         notes: notes.lines(),
-        has_new_syntax,
     }
 }
 
@@ -392,18 +384,14 @@ fn rules(seen: Seen) -> String {
 
 #[cfg(test)]
 mod tests {
-    use engine_types::traffic::{Endpoint, Node, Totals};
+    use engine_types::traffic::{Endpoint, Totals};
 
     use super::*;
     use crate::testing::{flow, party, to_domain};
 
     /// Returns the rules of `pontoon.allow.to` for `app`, followed by their notes.
-    fn outgoing(flows: &[Flow], counts_answers: bool) -> Vec<String> {
+    fn outgoing(flows: &[Flow]) -> Vec<String> {
         let traffic = Traffic {
-            nodes: vec![Node {
-                counts_answers,
-                ..Node::default()
-            }],
             endpoints: vec![Endpoint {
                 party: party("app"),
                 ..Endpoint::default()
@@ -451,16 +439,15 @@ mod tests {
         flows[6].key.protocol = "udp".into();
         flows[7].totals.connections = 0;
         assert_eq!(
-            outgoing(&flows, true),
+            outgoing(&flows),
             [
                 "service db on 5, 6/udp, 7",
                 "left out, because the port was closed: service db on 4",
                 "left out, because nobody answered: service db on 3",
             ]
         );
-        assert_eq!(outgoing(&flows[2..3], false), ["service db on 3"]);
         flows[2].key.to = flows[2].key.from.clone();
-        assert_eq!(outgoing(&flows[2..3], true), ["service app on 3"]);
+        assert_eq!(outgoing(&flows[2..3]), ["service app on 3"]);
     }
 
     #[test]
@@ -476,7 +463,7 @@ mod tests {
             to_domain("app", "any;a.example", "192.0.2.3"),
             to_domain("app", "192.0.2.4", "192.0.2.3"),
         ];
-        let lines = outgoing(&flows, true);
+        let lines = outgoing(&flows);
         assert_eq!(lines[0], "192.0.2.3, api.example.com on 443");
         assert!(lines[1].ends_with(": 192.0.2.53 on 53"));
         assert!(lines[2].contains("refuse lookups") && lines[2].ends_with(": 192.0.2.3"));
@@ -496,7 +483,7 @@ mod tests {
             };
             flow
         });
-        let lines = outgoing(&flows, true);
+        let lines = outgoing(&flows);
         assert_eq!(lines[0], "service db on 1/udp, 2/udp");
         assert!(lines[1].ends_with("since: service db on 3/udp; service db on 4/udp"));
         assert!(lines[2].ends_with("once: service db on 1/udp; service db on 2/udp"));
@@ -516,10 +503,10 @@ mod tests {
             lookup("mx.example.com", Verdict::Audited),
             lookup("typo.example.com", Verdict::Failed),
         ];
-        let lines = outgoing(&flows, true);
+        let lines = outgoing(&flows);
         assert_eq!(lines[0], "api.example.com on 443");
         assert!(lines[1].ends_with("has worked: mx.example.com"));
-        assert_eq!(outgoing(&flows[1..], true), ["none"]);
+        assert_eq!(outgoing(&flows[1..]), ["none"]);
     }
 
     #[test]
@@ -527,7 +514,7 @@ mod tests {
         let mut flows = ["10.0.0.7", "job", "192.0.2.1"].map(|to| flow("app", to, 41234, 0));
         flows[0].key.to.is_outside = false;
         flows[1].key.to.service.clear();
-        let lines = outgoing(&flows, true);
+        let lines = outgoing(&flows);
         let subjects = lines[1..]
             .iter()
             .map(|line| line.split_once(": ").unwrap().1);

@@ -66,12 +66,10 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
             "no flow has been seen yet: they are recorded from now on, so use the application and ask again"
         );
     }
-    let upgrade_warning = check_releases(&traffic, &suggestions, matches.get_flag("outgoing"))?;
     let mut header = String::new();
     for gap in gaps(&traffic)
         .into_iter()
         .chain(blind_spots(&traffic, stack))
-        .chain(upgrade_warning)
     {
         let line = format!("The view is partial. {}.", printable(&gap));
         eprintln!("{line}");
@@ -103,30 +101,6 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     Ok(())
 }
 
-/// Fails if a node could not parse the rules. Returns a warning if some nodes' releases are unknown.
-fn check_releases(
-    traffic: &Traffic,
-    suggestions: &[Suggestion],
-    is_outgoing: bool,
-) -> Result<Option<String>> {
-    let is_new =
-        |one: &&Suggestion| one.from.has_new_syntax || (is_outgoing && one.to.has_new_syntax);
-    let Some(suggestion) = suggestions.iter().find(is_new) else {
-        return Ok(None);
-    };
-    let risk = format!(
-        "the rules for {} need a DNS name or \"service /NAME\", and an older release cuts off tasks with such rules, also in audit mode",
-        printable(&suggestion.name)
-    );
-    let older = traffic.nodes.iter().filter(|node| !node.counts_answers);
-    let older = Vec::from_iter(older.map(|node| printable(&node.name)));
-    if !older.is_empty() {
-        bail!("upgrade {} first: {risk}", older.join(", "));
-    }
-    let has_unknown_nodes = traffic.is_from_worker || !traffic.silent.is_empty();
-    Ok(has_unknown_nodes.then(|| format!("Check that all nodes are upgraded: {risk}")))
-}
-
 /// Returns the reasons why suggested rules may be wrong or missing, in addition to [`gaps`].
 fn blind_spots(traffic: &Traffic, stack: Option<&String>) -> Vec<String> {
     let mut lines = Vec::new();
@@ -135,11 +109,6 @@ fn blind_spots(traffic: &Traffic, stack: Option<&String>) -> Vec<String> {
             lines.push(format!("{text}: {}", Vec::from_iter(names).join(", ")));
         }
     };
-    let older = traffic.nodes.iter().filter(|node| !node.counts_answers);
-    list(
-        "Probes and refused connections become rules on nodes with an older release",
-        older.map(|node| &*node.name).collect(),
-    );
     if traffic.silent.is_empty() && !traffic.is_from_worker {
         let asked = BTreeSet::from_iter(traffic.nodes.iter().map(|node| &*node.address));
         let paths = traffic.nodes.iter().flat_map(|node| &node.paths);
@@ -237,31 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_that_an_older_node_cannot_parse_are_not_suggested() {
-        let web = json!({"Service": "shop_web", "Stack": "shop"});
-        let proxy = json!({"Service": "proxy"});
-        let api = json!({"Domain": "api.example.com", "IsOutside": true});
-        for (from, to, is_outgoing, is_new) in [
-            (&proxy, &web, false, true),
-            (&web, &api, true, true),
-            (&web, &api, false, false),
-            (&web, &web, true, false),
-        ] {
-            let flow = json!({"From": from, "To": to, "Protocol": "tcp", "Port": 80});
-            let report = json!({"Nodes": [{"Name": "h2"}], "Endpoints": [web], "Flows": [flow]});
-            let mut traffic: Traffic = serde_json::from_value(report).unwrap();
-            let suggestions = flows::suggest(&traffic);
-            let check = |traffic: &Traffic| check_releases(traffic, &suggestions, is_outgoing);
-            assert_eq!(check(&traffic).is_err(), is_new);
-            traffic.nodes[0].counts_answers = true;
-            assert_eq!(check(&traffic).unwrap(), None);
-            traffic.silent.push("h3".into());
-            assert_eq!(check(&traffic).unwrap().is_some(), is_new);
-        }
-    }
-
-    #[test]
-    fn report_of_an_older_host_without_a_swarm_is_called_partial() {
+    fn report_of_a_host_without_a_swarm_is_called_partial() {
         let traffic: Traffic = serde_json::from_str(
             r#"{"Nodes": [{"Name": "h1", "Address": "192.0.2.1", "Paths": [{"Address": "192.0.2.2"}]}],
                 "Flows": [{"From": {"Service": "cron"}, "Connections": 1}]}"#,
@@ -270,7 +215,6 @@ mod tests {
         assert_eq!(
             blind_spots(&traffic, None),
             [
-                "Probes and refused connections become rules on nodes with an older release: h1",
                 "Run this command on the other hosts too: 192.0.2.2",
                 "Services that are not seen running get no labels: cron",
             ]

@@ -295,7 +295,7 @@ fn verdict(key: &FlowKey, totals: &Totals) -> String {
     }
     let has_passed = key.verdict <= Verdict::Audited && key.port != 0 && totals.connections > 0;
     match (totals.answered, totals.refused) {
-        // Nodes of older releases count no answers, but they count the bytes of answers.
+        // A connection that is older than its record adds only bytes to it.
         (0, 0) if has_passed && totals.received_bytes == 0 => text += ", no answer",
         (_, 0) => {}
         _ if flows::is_refused(key, totals) => text += ", refused",

@@ -1,13 +1,13 @@
 // The daemon's answers (`traffic`, `policies` and `pontoon` in `engine_types`), and what the page
-// makes of them. Older daemons lack the optional fields.
+// makes of them.
 
 declare const dagre: typeof import("@dagrejs/dagre");
 
-interface Party { Service: string; Stack: string; Container: string; Node: string; Address: string; Domain?: string; IsOutside: boolean }
+interface Party { Service: string; Stack: string; Container: string; Node: string; Address: string; Domain: string; IsOutside: boolean }
 interface Endpoint extends Party { IsTask: boolean; Networks: string[]; Policy: string }
 interface Flow {
-  Network: string; From: Party; To: Party; Protocol: string; Port: number; Verdict: string; Reason: string; IsProbe?: boolean;
-  Connections: number; Answered?: number; Refused?: number; SentBytes: number; ReceivedBytes: number; FirstSeen: number; LastSeen: number;
+  Network: string; From: Party; To: Party; Protocol: string; Port: number; Verdict: string; Reason: string; IsProbe: boolean;
+  Connections: number; Answered: number; Refused: number; SentBytes: number; ReceivedBytes: number; FirstSeen: number; LastSeen: number;
 }
 interface TunnelPath { Name: string; Address: string; Kind: string; Relay: string; Reason: string }
 interface Path extends Partial<TunnelPath> { Address: string; RoundTripMicroseconds: number | null; MTU: number; IsNarrow: boolean; IsEncrypted: boolean }
