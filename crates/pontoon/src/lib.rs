@@ -171,10 +171,9 @@ pub fn command_line() -> Command {
             ],
         ),
     ];
-    // Scripts read the names from this heading to the next empty line, and know them by their two spaces.
-    let mut help = format!("{{about}}\n\n{EXAMPLE}\n\n{{usage-heading}} {{usage}}\n\nCommands:\n");
+    let mut help = format!("{{about}}\n\n{EXAMPLE}\n\n{{usage-heading}} {{usage}}\n");
     for (title, commands) in &groups {
-        help += &format!(" {title}:\n");
+        help += &format!("\n{title}:\n");
         for command in commands {
             let about = command.get_about().map(ToString::to_string);
             help += &format!("  {:<9}{}\n", command.get_name(), about.unwrap_or_default());

@@ -27,20 +27,15 @@ pub fn local_host_arg() -> Arg {
     host_arg().help("Daemon to ask: unix:///path, tcp://host:port or ssh://user@host [default: this host's daemon]")
 }
 
-pub fn scope_args() -> [Arg; 2] {
-    let flag = |name| Arg::new(name).long(name).action(ArgAction::SetTrue);
-    [
-        flag("all-hosts").help("Cover all hosts of the swarm or mesh that answer. It needs a manager, or a host of a mesh [default: on a manager, and beside Docker]"),
-        flag("mesh").help("Like --all-hosts, but only in a mesh"),
-    ]
+pub fn scope_arg() -> Arg {
+    Arg::new("all-hosts")
+        .long("all-hosts")
+        .action(ArgAction::SetTrue)
+        .help("Cover all hosts of the swarm or mesh that answer. It needs a manager, or a host of a mesh [default: on a manager, and beside Docker]")
 }
 
-/// Returns the query parameter for [`scope_args`]. Fails if the daemon cannot cover what they ask for.
+/// Returns the query parameter for [`scope_arg`]. Fails if the daemon cannot cover all hosts.
 pub fn scope_query(matches: &ArgMatches) -> Result<&'static str> {
-    if matches.get_flag("mesh") {
-        request(matches, "GET", "/pontoon/mesh")?;
-        return Ok("mesh=1");
-    }
     if !matches.get_flag("all-hosts") || block_on(is_manager(&host(matches)?))? {
         return Ok("");
     }

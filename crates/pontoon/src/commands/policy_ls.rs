@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use clap::{Arg, ArgMatches, Command};
 use engine_types::policies::{EffectivePolicy, Policies, Rule};
 
-use super::client::{format_arg, host_arg, request, scope_args, scope_query, wants_json};
+use super::client::{format_arg, host_arg, request, scope_arg, scope_query, wants_json};
 use super::flows::printable;
 use super::table::Table;
 
@@ -22,7 +22,7 @@ pub fn command() -> Command {
              On a manager, the list covers the whole swarm. Stopped containers do not count.",
         )
         .arg(Arg::new("name").value_name("NAME").help("Only this stack, Compose project, service or container"))
-        .args(scope_args())
+        .arg(scope_arg())
         .arg(host_arg())
         .arg(format_arg())
 }

@@ -8,7 +8,7 @@ use engine_types::traffic::Traffic;
 use flows::{Kind, Suggestion};
 use serde_json::json;
 
-use super::client::{format_arg, host_arg, scope_args, wants_json};
+use super::client::{format_arg, host_arg, scope_arg, wants_json};
 use super::flows::{fetch, gaps, printable, recording_seconds};
 use super::stack_version::version_line;
 
@@ -35,7 +35,7 @@ pub fn command() -> Command {
         .arg(compose_file)
         .arg(flag("outgoing", "Also limit where each service connects to"))
         .arg(flag("audit", "Add the label that only reports what would be dropped"))
-        .args(scope_args())
+        .arg(scope_arg())
         .arg(host_arg())
         .arg(format_arg().value_parser(["yaml", "json"]).default_value("yaml"))
 }

@@ -14,7 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use self::filter::{is_wanted, short_name};
 use self::log_file::LogFile;
-use super::client::{format_arg, host_arg, request, scope_args, scope_query, wants_json};
+use super::client::{format_arg, host_arg, request, scope_arg, scope_query, wants_json};
 use super::table::Table;
 
 const POLL: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ pub fn command() -> Command {
         .arg(since)
         .args(filter::args())
         .args(log_file::args())
-        .args(scope_args())
+        .arg(scope_arg())
         .arg(host_arg())
         .arg(format_arg().help("Output format; json prints one object on each line"))
 }

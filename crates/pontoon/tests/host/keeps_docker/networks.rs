@@ -70,7 +70,7 @@ networks: {default: {driver: pontoon-mesh, ipam: {driver: pontoon-mesh, options:
     m1.ok("pontoon doctor");
     let program = binary().display().to_string();
     h3.ok(&format!(
-        "{program} policy ls --mesh | grep ^db && ! {program} policy ls | grep ^db"
+        "{program} policy ls --all-hosts | grep ^db && ! {program} policy ls | grep ^db"
     ));
     assert_refused(&m1, "pontoon network create 'a b'", "DNS names");
     m1.ok(
