@@ -72,7 +72,7 @@ pub const OPTIONS: &[[&str; 4]] = &[
     ["pontoon.engine-id", "label of an engine, set by Pontoon", "the id in `docker info`",
      "Tells the managers that a host with data has joined again. Only Docker's managers show it."],
     ["pontoon.expired-certificate", "label of a node, set by Pontoon", "none; `waiting`, `approved`",
-     "The node's certificate has expired, and it asks for a new one: see [`pontoon swarm approve`](#pontoon-swarm-approve)."],
+     "The node's certificate has expired, and it asks for a new one: see [`pontoon swarm approve`](#pontoon-swarm-approve). The API hides it, but the filter `node.label` finds it."],
     ["pontoon.host-networks", "label of an engine, set by Pontoon", "subnets, separated by commas",
      "The host's own networks, which default subnets avoid. Only Docker's managers show it."],
     ["pontoon.image", "container label of a service", "none; `local`",
@@ -82,9 +82,9 @@ pub const OPTIONS: &[[&str; 4]] = &[
     ["pontoon.manager-access", "label of an engine, set by Pontoon", "`true`; `false`",
      "The node's `--manager-access`. Only Docker's managers show it."],
     ["pontoon.join-token.ID", "label of the swarm, set by Pontoon", "none; role, expiry, uses left and hash",
-     "A token of [`pontoon swarm token create`](#pontoon-swarm-token-create)."],
+     "A token of [`pontoon swarm token create`](#pontoon-swarm-token-create). The API hides it."],
     ["pontoon.revoked-network-keys", "label of the swarm, set by Pontoon", "none; a Lamport time",
-     "The leader rotates the keys up to this one: see [`pontoon swarm rotate-keys`](#pontoon-swarm-rotate-keys)."],
+     "The leader rotates the keys up to this one: see [`pontoon swarm rotate-keys`](#pontoon-swarm-rotate-keys). The API hides it."],
 ];
 
 /// Mode, port, traffic, and the setting that changes the port.

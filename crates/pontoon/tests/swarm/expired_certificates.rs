@@ -57,7 +57,10 @@ fn node_with_an_expired_certificate_comes_back_once_it_is_approved() {
     let message = format!("docker node inspect -f '{{{{.Status.Message}}}}' {n2}");
     assert!(h1.ok(&message).contains(&approve));
     let waiting = "docker node ls -q -f node.label=pontoon.expired-certificate=waiting";
-    assert!(n2.starts_with(&h1.ok(waiting)));
+    h1.ok(&format!("docker node update --label-add zone=a {n2}"));
+    let labels = format!("docker node inspect -f '{{{{.Spec.Labels}}}}' {n2}");
+    assert_eq!(h1.ok(&labels), "map[zone:a]");
+    assert_eq!(h1.ok(waiting), n2);
 
     let approve = format!("{} swarm approve {n2}", env!("CARGO_BIN_EXE_pontoon"));
     h1.ok(&approve);

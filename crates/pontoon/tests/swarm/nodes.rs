@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::common::container::{can_ping, can_ping_with_size, run};
 use crate::common::swarm::{CREATE_SERVICE, network_names, node_id, node_states, remove_network};
 use crate::common::{
-    Differences, Shell as _, TestLab, eventually_eq, skip_on_docker, skip_part_on_docker,
+    Differences, Shell as _, TestLab, binary, eventually_eq, skip_on_docker, skip_part_on_docker,
     swarm_init, wait_until,
 };
 
@@ -263,5 +263,23 @@ fn a_nodes_version_is_outdated_only_by_a_change_of_its_spec() {
     };
     assert_eq!(update("first"), "");
     assert!(update("second").contains("update out of sequence"));
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_limited_join_token_is_hidden_and_outlasts_an_update_of_the_swarm() {
+    if skip_on_docker("Docker's tokens have no limits") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = &lab.hosts();
+    let token = format!("{} swarm token", binary().display());
+    h1.ok(&format!("docker swarm init --advertise-addr {}", h1.addr));
+    h1.ok(&format!(
+        "{token} create && docker swarm update --task-history-limit 2"
+    ));
+    let swarm = h1.ok("docker info -f '{{json .Swarm.Cluster.Spec}}'");
+    assert!(!swarm.contains("pontoon."), "{swarm}");
+    assert_eq!(h1.ok(&format!("{token} ls | grep -c worker")), "1");
     lab.assert_clean();
 }

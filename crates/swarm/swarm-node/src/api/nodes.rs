@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use engine_types::{Error, Filters, Result, swarm as api};
 use raft_store::Objects;
-use swarm::labels::{Approval, EXPIRED_CERTIFICATE};
+use swarm::labels::{self, Approval, EXPIRED_CERTIFICATE};
 use swarm_wire::pb;
 
 use super::lookup::{Named as _, find};
@@ -102,11 +102,9 @@ impl Cluster {
             } else {
                 version
             };
-            let Err(error) = self
-                .control()?
-                .update_node(&node.id, tried, spec.clone())
-                .await
-            else {
+            let mut spec = spec.clone();
+            labels::keep_hidden(&node.spec, &mut spec);
+            let Err(error) = self.control()?.update_node(&node.id, tried, spec).await else {
                 return Ok(());
             };
             if let Ok(now) = self.find_node(&node.id).await {

@@ -33,15 +33,16 @@ impl Cluster {
     }
 
     pub async fn update(&self, version: u64, spec: api::Spec, rotate: Rotate) -> Result<()> {
-        let id = self.cluster_object().await?.id.clone();
+        let cluster = self.cluster_object().await?;
         let rotation = pb::KeyRotation {
             worker_join_token: rotate.worker_token,
             manager_join_token: rotate.manager_token,
             manager_unlock_key: rotate.unlock_key,
         };
-        let spec = convert::cluster_spec_pb(spec)?;
+        let mut spec = convert::cluster_spec_pb(spec)?;
+        ::swarm::labels::keep_hidden(&*cluster, &mut spec);
         self.control()?
-            .update_cluster(&id, version, spec, rotation)
+            .update_cluster(&cluster.id, version, spec, rotation)
             .await
             .map_err(errors::from_status)?;
         Ok(())

@@ -9,7 +9,8 @@ use super::enums::{NODE_AVAILABILITY, NODE_ROLE, NODE_STATE, REACHABILITY};
 use super::resources::resources_json;
 
 pub fn node_json(node: &pb::Node) -> swarm::Node {
-    let spec = node.spec.clone().unwrap_or_default();
+    let mut spec = node.spec.clone().unwrap_or_default();
+    labels::hide(&mut spec.annotations.get_or_insert_default().labels);
     let status = node.status.clone().unwrap_or_default();
     swarm::Node {
         id: node.id.clone(),

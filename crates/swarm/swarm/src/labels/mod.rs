@@ -40,19 +40,34 @@ pub const MANAGER_ACCESS: Label<bool> = Label::new("pontoon.manager-access");
 /// On an engine: its id, which belongs to its data root. A manager of 0.6.0 takes a node without it for an old one.
 pub const ENGINE_ID: Label<String> = Label::new("pontoon.engine-id");
 
-/// Removes the labels that users neither see nor set. Releases have shown the other three, so scripts may read those.
-pub fn hide(labels: &mut Labels) {
-    for name in [
+fn is_internal(name: &str) -> bool {
+    let names = [
         SWITCH.name,
         LAST_OFF.name,
         NUMBER.name,
         IPV6_CLIENTS.name,
+        REVOKED_KEYS.name,
+        EXPIRED_CERTIFICATE.name,
         TUNNEL.name,
         HOST_NETWORKS.name,
         MANAGER_ACCESS.name,
         ENGINE_ID.name,
-    ] {
-        labels.remove(name);
+    ];
+    names.contains(&name) || name.starts_with(JOIN_TOKEN)
+}
+
+/// Removes these labels, which the Engine API does not show.
+pub fn hide(labels: &mut Labels) {
+    labels.retain(|name, _| !is_internal(name));
+}
+
+/// Adds the hidden labels of a stored object to the spec that a client has sent for it.
+pub fn keep_hidden(stored: &impl Labelled, next: &mut impl Labelled) {
+    for (name, text) in stored.labels().into_iter().flatten() {
+        if is_internal(name) {
+            let labels = next.labels_mut();
+            labels.entry(name.clone()).or_insert_with(|| text.clone());
+        }
     }
 }
 
@@ -176,9 +191,27 @@ mod tests {
         assert_eq!(SWITCH.get(&next), Some(changed));
         assert!(next.labels_mut()[SWITCH.name].contains(r#""Later":3"#));
         hide(next.labels_mut());
+        assert_eq!(*next.labels_mut(), Labels::new());
+    }
+
+    #[test]
+    fn a_client_neither_sees_nor_removes_a_join_token() {
+        let token = format!("{JOIN_TOKEN}abc");
+        let mut stored = pb::ClusterSpec::default();
+        for name in [&*token, "pontoon.relay", "zone"] {
+            stored.labels_mut().insert(name.into(), "text".into());
+        }
+        let mut next = stored.clone();
+        hide(next.labels_mut());
         assert_eq!(
             Vec::from_iter(next.labels_mut().keys()),
-            [REVOKED_KEYS.name]
+            ["pontoon.relay", "zone"]
+        );
+        next.labels_mut().remove("zone");
+        keep_hidden(&stored, &mut next);
+        assert_eq!(
+            Vec::from_iter(next.labels_mut().keys()),
+            [&*token, "pontoon.relay"]
         );
     }
 }
