@@ -122,6 +122,18 @@ fn has_engine() -> bool {
     host::has_unit() && !host::has_docker() && !beside_docker::is_installed()
 }
 
+async fn running_release() -> Result<String> {
+    if beside_docker::is_installed() {
+        let installed = host::installed_release();
+        return installed.context("its program does not start: run pontoon mesh add with it");
+    }
+    let info = info().await?;
+    let running = release(&info.server_version);
+    Ok(running
+        .context("this node runs Docker: see pontoon migrate")?
+        .into())
+}
+
 impl Agent {
     async fn handle(&mut self, request: Request) -> Result<Value> {
         match request {
@@ -172,6 +184,7 @@ impl Agent {
             }
             Request::Keep => self.is_pending = false,
             Request::Undo => self.undo().await?,
+            Request::Release => return Ok(running_release().await?.into()),
             Request::Inspect => return Ok(json!(self.inspect().await?)),
             Request::Upgrade => self.upgrade().await?,
             Request::CheckRemoval => {
@@ -219,10 +232,8 @@ impl Agent {
         if let Ok(reply) = ask(ApiCall::new("GET", "/info")).await {
             // A reply that cannot be decoded is from another engine.
             let info: Info = from_reply(&reply).unwrap_or_default();
-            ensure!(
-                release(&info.server_version).is_some(),
-                "another engine answers on Docker's socket"
-            );
+            let running = release(&info.server_version);
+            host::check_peer(running.context("another engine answers on Docker's socket")?)?;
             if info.swarm.local_node_state == "inactive" {
                 check(|_| true).await?;
                 self.journal.apply(host::plan_user().as_slice())?;
@@ -262,7 +273,7 @@ impl Agent {
         if !self.is_mesh_for_engine {
             self.has_added_service = !beside_docker::is_installed();
             self.is_pending = self.has_added_service;
-            return beside_docker::install(membership, progress);
+            return beside_docker::join(membership, progress);
         }
         let settings = (self.mesh_settings)()?;
         if !settings.hosts.is_empty() {
@@ -290,8 +301,7 @@ impl Agent {
     /// trying it shows whether it can still open the data.
     async fn upgrade(&self) -> Result<()> {
         if beside_docker::is_installed() {
-            let membership = beside_docker::check().await?;
-            return beside_docker::install(&membership.context("it has left its mesh")?, progress);
+            return beside_docker::upgrade(progress);
         }
         let mut steps = host::plan(&self.manual)?;
         // It could not be taken back.
@@ -324,10 +334,9 @@ impl Agent {
             }
             return Ok(Installed::Program);
         }
-        let info = info().await?;
-        host::refuse_downgrade(
-            release(&info.server_version).context("this node runs Docker: see pontoon migrate")?,
-        )?;
+        let running = running_release().await?;
+        host::refuse_downgrade(&running)?;
+        host::check_peer(&running)?;
         ensure!(
             host::is_running(),
             "this node's daemon does not run as pontoon.service"

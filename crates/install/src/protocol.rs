@@ -33,7 +33,7 @@ pub enum Request {
     },
     /// Installs the engine, if that check has chosen it.
     InstallForMesh,
-    /// Installs or upgrades the service beside Docker, or changes the engine's settings.
+    /// Installs the service beside Docker, or changes its or the engine's settings.
     JoinMesh(Membership),
     /// Answered by a [`Returning`], if the host stays out of its mesh.
     CheckAdmission,
@@ -51,6 +51,8 @@ pub enum Request {
     Keep,
     /// Takes the changes back.
     Undo,
+    /// Answered by the release that the host runs.
+    Release,
     /// Answered by an [`Installed`].
     Inspect,
     /// Replaces the installed program.

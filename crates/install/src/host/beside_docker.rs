@@ -11,7 +11,7 @@ use subprocess::systemctl::{self, property};
 
 use super::files::{self, File, OWN_PROGRAM, PREFIX, PROGRAM};
 use super::steps::{self, Journal, Step, start};
-use super::versions::{check_installed, numbers, runs_this_program};
+use super::versions::{check_installed, check_peer, installed_release, numbers};
 use crate::protocol::{ApiCall, Membership, get, release};
 use crate::run::run;
 
@@ -91,6 +91,9 @@ pub(crate) async fn check() -> Result<Option<Membership>> {
     if !is_installed() {
         return Ok(None);
     }
+    if let Some(installed) = installed_release() {
+        check_peer(&installed)?;
+    }
     let hosts = disk::read_text(HOSTS).unwrap_or_default();
     let hosts = hosts.lines().filter_map(|line| line.strip_prefix("HOSTS="));
     Ok(Some(Membership {
@@ -107,13 +110,8 @@ pub(crate) async fn check() -> Result<Option<Membership>> {
     }))
 }
 
-/// Installs or upgrades the service. If an upgraded one does not start, the former files come back.
-pub(crate) fn install(membership: &Membership, report: fn(String)) -> Result<()> {
-    let was_installed = is_installed();
-    let hosts = Vec::from_iter(membership.via.iter().map(String::as_str)).join(",");
-    let mut wanted = vec![
-        File::secret(PASSWORD, &format!("{}\n", membership.password)),
-        File::text(HOSTS, format!("HOSTS={hosts}\n")),
+fn program_and_units() -> Result<Vec<File>> {
+    let mut files = vec![
         File::text(
             unit_path(SOCKET),
             include_str!("../../../../packaging/host/pontoon-mesh.socket"),
@@ -124,34 +122,50 @@ pub(crate) fn install(membership: &Membership, report: fn(String)) -> Result<()>
         ),
         files::program(PREFIX)?,
     ];
-    wanted.extend(units_for_absence());
-    let had_absent_socket = unit_path(ABSENT_SOCKET).exists();
+    files.extend(units_for_absence());
     if !Path::new(PROGRAM).exists() {
-        wanted.push(File::text(BROUGHT_PROGRAM, ""));
+        files.push(File::text(BROUGHT_PROGRAM, ""));
     }
+    Ok(files)
+}
+
+/// Installs the service. A host that has it keeps its program and units, and gets only the settings and what is missing.
+pub(crate) fn join(membership: &Membership, report: fn(String)) -> Result<()> {
+    let hosts = Vec::from_iter(membership.via.iter().map(String::as_str)).join(",");
+    let mut wanted = vec![
+        File::secret(PASSWORD, &format!("{}\n", membership.password)),
+        File::text(HOSTS, format!("HOSTS={hosts}\n")),
+    ];
+    let is_new = !is_installed();
+    let others = program_and_units()?.into_iter();
+    wanted.extend(others.filter(|file| is_new || !file.path.exists()));
     wanted.retain(|file| !file.is_in_place());
-    if wanted.is_empty() && runs_this_program(SERVICE) {
+    if wanted.is_empty() && property(SERVICE, "ActiveState") == "active" {
         return Ok(());
     }
+    write_and_restart(wanted, report)
+}
+
+/// Replaces the program and the units.
+pub(crate) fn upgrade(report: fn(String)) -> Result<()> {
+    let mut wanted = program_and_units()?;
+    wanted.retain(|file| !file.is_in_place());
+    write_and_restart(wanted, report)
+}
+
+/// If a service that was installed does not start again, its former files come back.
+fn write_and_restart(files: Vec<File>, report: fn(String)) -> Result<()> {
+    let was_installed = is_installed();
     let restart = || start([SOCKET, SERVICE], &["restart", SERVICE]);
     let mut journal = Journal::new(report);
-    let started = journal.apply(&[Step::Write(wanted)]).and_then(|()| {
+    let started = journal.apply(&[Step::Write(files)]).and_then(|()| {
         report(format!("enable and start {SERVICE}"));
         systemctl::run(&["enable", ABSENT_SOCKET, SOCKET, SERVICE])?;
         restart()
     });
-    let mut go_back = || {
-        // Up to 0.5.0, the other socket unit listens for Docker.
-        if !had_absent_socket && unit_path(ABSENT_SOCKET).exists() {
-            let _ = systemctl::run(&["stop", SOCKET, SERVICE]);
-            let _ = systemctl::run(&["disable", "--now", ABSENT_SOCKET]);
-        }
-        journal.undo()?;
-        restart()
-    };
     if let Err(error) = &started
         && was_installed
-        && go_back().is_ok()
+        && journal.undo().and_then(|()| restart()).is_ok()
     {
         bail!("{error:#}\nThe former program runs again");
     }

@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use super::beside_docker::UNHEARD;
 use super::files::File;
 use super::steps::{Journal, Step, check_restart, is_running, remove_folders};
-use super::versions::numbers;
+use super::versions::check_peer;
 use crate::protocol::{ApiCall, Membership, ask, get, release};
 
 const HOSTS_KEY: &str = "mesh";
@@ -90,11 +90,12 @@ async fn check_daemon() -> Result<()> {
         info.swarm.local_node_state == "inactive",
         "this host is in a swarm, whose gossip needs the same port as a mesh's"
     );
-    ensure!(
-        numbers(release(&info.server_version).unwrap_or_default()) >= vec![0, 6],
-        "its engine cannot tell other hosts that it leaves: upgrade it first"
-    );
+    check_release(&info)?;
     check_restart()
+}
+
+fn check_release(info: &Info) -> Result<()> {
+    check_peer(release(&info.server_version).context("another engine answers on its socket")?)
 }
 
 /// Fails if the host cannot join. Returns its settings if it is in a mesh already.
@@ -111,6 +112,7 @@ pub(crate) async fn check(settings: &MeshSettings) -> Result<Option<Membership>>
         !listed.is_empty(),
         "it stays out of its mesh, and pontoon doctor says why. It joins by itself once you have stopped its containers on the mesh's networks"
     );
+    check_release(&get(&api_client::local_daemon(), "/info").await?)?;
     let password = std::fs::read_to_string(file);
     let password = password.with_context(|| format!("cannot read {}", file.display()))?;
     Ok(Some(Membership {

@@ -23,7 +23,10 @@ use self::files::{PREFIX, PROGRAM};
 use self::steps::DOCKERS_SOCKET;
 pub use self::steps::{Journal, Step, is_running};
 pub(crate) use self::steps::{SERVICE, check_restart};
-pub(crate) use self::versions::{refuse_downgrade, runs_this_program};
+pub use self::versions::check_cluster;
+pub(crate) use self::versions::{
+    check_nodes, check_peer, installed_release, refuse_downgrade, runs_this_program,
+};
 use crate::run::{is_installed, run};
 
 /// Whether Docker is installed, and `pontoon migrate` has not put Pontoon in its place.
@@ -182,17 +185,4 @@ pub fn plan_removal(manual: &Manual) -> Result<Vec<Step>> {
         steps.push(Step::Remove(paths));
     }
     Ok(steps)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::refuse_downgrade;
-
-    #[test]
-    fn only_a_later_release_is_kept() {
-        for earlier in ["", "0.1.0", env!("CARGO_PKG_VERSION")] {
-            assert!(refuse_downgrade(earlier).is_ok(), "{earlier}");
-        }
-        assert!(refuse_downgrade("0.100.0").is_err());
-    }
 }

@@ -19,6 +19,7 @@ use super::manager::{Manager, wait};
 use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
 use super::{closed_ports, context};
+use crate::host::check_nodes;
 use crate::protocol::{ApiCall, Request};
 
 const AT_ONCE: usize = 32;
@@ -152,6 +153,7 @@ impl Add {
         }
 
         let nodes = manager.nodes().await?;
+        check_nodes(&nodes).context("no host was added")?;
         let names = BTreeSet::from_iter(nodes.iter().map(|node| node.description.hostname.clone()));
         let swarm = Swarm {
             manager,
@@ -300,7 +302,7 @@ impl Add {
         let own = remote.membership().await?;
         let address = &own.node_addr;
         report(&remote.name, "send a packet across an overlay");
-        if swarm.manager.anywhere().await.phase == Phase::On {
+        if swarm.manager.anywhere().await?.phase == Phase::On {
             return wait(self.timeout, async || check_tunnel(swarm, remote).await).await;
         }
         wait(self.timeout, async || {

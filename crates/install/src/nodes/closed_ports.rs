@@ -26,7 +26,7 @@ pub async fn name(manager: &Manager, remote: &mut Remote, is_manager: bool) {
 }
 
 async fn try_ports(manager: &Manager, remote: &mut Remote, is_manager: bool) -> Result<()> {
-    let switch = manager.anywhere().await;
+    let switch = manager.anywhere().await?;
     let swarm: ClusterInfo = manager.get("/swarm").await?;
     let is_anywhere = switch.phase == Phase::On;
     let of_manager = if is_anywhere {

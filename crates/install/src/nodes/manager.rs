@@ -84,9 +84,9 @@ impl Manager {
         self.get("/nodes").await
     }
 
-    /// Returns the state of `pontoon swarm anywhere`. Managers of earlier releases do not have the route, which counts as off.
-    pub async fn anywhere(&self) -> Switch {
-        self.get("/pontoon/anywhere").await.unwrap_or_default()
+    /// Returns the state of `pontoon swarm anywhere`.
+    pub async fn anywhere(&self) -> Result<Switch> {
+        self.get("/pontoon/anywhere").await
     }
 
     pub async fn has_ingress(&self) -> Result<bool> {

@@ -181,7 +181,7 @@ impl MeshAdd {
             };
             let reason = host.reason;
             let containers = host.containers.join(", ");
-            // The same command upgrades hosts, so naming one does not show that its data is wanted.
+            // A host may be named only as the way into the mesh, which does not show that its data is wanted.
             ensure!(
                 self.readmit || containers.is_empty(),
                 "{name} stays out of the mesh, because {reason}. These containers may have outdated data: {containers}. Remove them, or let them in with --readmit"

@@ -1,5 +1,6 @@
 //! `pontoon mesh upgrade`, beside Docker and with Pontoon's engine. Every host is checked before the first one changes.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -12,6 +13,8 @@ use super::manager::{Manager, wait};
 use super::mesh::{list, own_entry};
 use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
+use crate::host::check_peer;
+use crate::protocol::Request;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -44,6 +47,9 @@ pub async fn upgrade_mesh(hosts: MeshHosts, timeout: Duration, access: &Access) 
             hosts.len() == targets.len(),
             "no host was changed: mend those that have failed, remove them with pontoon mesh rm, or name the others"
         );
+        check_others(&mut hosts, access)
+            .await
+            .context("no host was changed")?;
         for (remote, action) in &mut hosts {
             if let Err(error) = upgrade(remote, action, timeout).await {
                 report(&remote.name, &format!("failed: {error:#}"));
@@ -92,6 +98,51 @@ async fn prepare((login, id): &Target, access: &Access) -> Result<(Remote, Actio
     );
     let action = Action::choose(&mut remote, platform).await?;
     Ok((remote, action))
+}
+
+/// Fails if a host of the mesh that is not among `named` is too old. A mesh does not know its hosts' releases, so this logs in
+/// to them, and warns of those for which it cannot.
+async fn check_others(named: &mut [(Remote, Action)], access: &Access) -> Result<()> {
+    let mut checked = BTreeSet::new();
+    let mut others = BTreeMap::new();
+    for (remote, _) in named {
+        for host in list(remote).await? {
+            if host.state == MeshHostState::Own {
+                checked.insert(host.id);
+            } else {
+                others.insert(host.id.clone(), host);
+            }
+        }
+    }
+    others.retain(|id, _| !checked.contains(id));
+    let releases = join_all(others.values().map(|host| release_of(host, access))).await;
+    for (host, release) in others.values().zip(releases) {
+        let name = host.name.escape_debug().to_string();
+        match release {
+            Ok(release) => check_peer(&release).context(name)?,
+            Err(error) => report(
+                &name,
+                &format!(
+                    "warning: make sure that it runs at least the release before {VERSION}, because this cannot be checked: {error:#}"
+                ),
+            ),
+        }
+    }
+    Ok(())
+}
+
+async fn release_of(host: &MeshHost, access: &Access) -> Result<String> {
+    ensure!(
+        host.state != MeshHostState::Unreachable,
+        "it is unreachable"
+    );
+    let login = Login::load(&host.id)?.context("pontoon mesh add has not reached it from here")?;
+    let (mut remote, _) = access.connect_as(&login).await?;
+    let own = own_entry(&mut remote).await;
+    let release = remote.ask(Request::Release).await;
+    remote.close().await;
+    ensure!(own?.id == host.id, "its login leads to another host now");
+    Ok(serde_json::from_value(release?)?)
 }
 
 async fn reached(remote: &mut Remote) -> Result<Vec<MeshHost>> {

@@ -13,6 +13,7 @@ use super::logins::Login;
 use super::manager::{Manager, address, wait};
 use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
+use crate::host::check_nodes;
 use crate::protocol::release;
 
 const AT_ONCE: usize = 32;
@@ -172,11 +173,12 @@ impl Upgrade {
                 bail!("{error:#}: {}", Manager::ADVICE)
             }
         };
+        let nodes = manager.nodes().await?;
+        check_nodes(&nodes).context("no node was changed")?;
         if !self.hosts.is_empty() {
             return Ok(self.hosts.iter().map(|host| Login::named(host)).collect());
         }
         let mut hosts = Vec::new();
-        let nodes = manager.nodes().await?;
         check_former_entries(&nodes)?;
         for node in nodes {
             let is_asked = node.id == own.node_id;
@@ -199,8 +201,7 @@ impl Upgrade {
         if node.restarts_a_manager() {
             wait(self.timeout, async || manager.check_quorum().await).await?;
         }
-        // 0.1.0 and 0.2.0 have no /pontoon/tunnels.
-        let mut peers = node.remote.try_tunnels().await.unwrap_or_default();
+        let mut peers = node.remote.try_tunnels().await?;
         peers.retain(|peer| peer.answers);
         node.action.apply(&mut node.remote).await?;
         let is_back = wait(self.timeout, async || {
@@ -234,7 +235,7 @@ fn a_former_entry_is_in_the_way_unless_it_ran_docker() {
         let node = serde_json::json!({"Status": {"State": state}, "Description": description});
         serde_json::from_value(node).unwrap()
     };
-    let own = "29.0.0+pontoon.0.5.0";
+    let own = "29.0.0+pontoon.0.6.0";
     assert!(check_former_entries(&[node("down", own), node("ready", own)]).is_err());
     check_former_entries(&[node("down", "29.0.0"), node("ready", own)]).unwrap();
     check_former_entries(&[node("down", own)]).unwrap();

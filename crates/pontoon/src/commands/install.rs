@@ -20,7 +20,8 @@ pub fn command() -> Command {
              the daemon, also on Docker's socket and as docker.service. A host without a docker command gets its distribution's. \
              Under sudo, the user joins the group docker, which gives root's rights. \
              On a host with Docker, it starts nothing: pontoon migrate does. \
-             An upgrade restarts the daemon, and containers keep running.",
+             An upgrade restarts the daemon, and containers keep running. \
+             A host in a running cluster upgrades only from the release before. Any other may skip releases, and then needs a reboot.",
         )
         .arg(flag("dry-run").help("Only show what would be done"))
         .arg(flag("undo").help("End all containers and remove Pontoon. Its data, changed settings, runc and conmon stay"))
@@ -56,6 +57,11 @@ pub fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
     } else {
         host::plan(&manual)?
     };
+    let advice = if is_undo || steps.is_empty() {
+        None
+    } else {
+        check_cluster()?
+    };
 
     if steps.is_empty() {
         println!("Nothing to do");
@@ -72,7 +78,15 @@ pub fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
     } else {
         install(&steps)?;
     }
+    if let Some(advice) = advice {
+        say(advice);
+    }
     Ok(())
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn check_cluster() -> Result<Option<String>> {
+    host::check_cluster().await
 }
 
 /// A closed pipe must not end the work halfway.

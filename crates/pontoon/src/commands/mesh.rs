@@ -54,7 +54,8 @@ fn upgrade_command() -> Command {
         .about("Replace the program of the mesh's hosts by this one, over ssh")
         .long_about(
             "Replace the program of the mesh's hosts by this one, over ssh.\n\n\
-             Checks all hosts first. Then upgrades one after the other, and stops at the first that does not reach the others \
+             Checks all hosts first, and refuses if one is older than the release before this one. \
+             Then upgrades one after the other, and stops at the first that does not reach the others \
              again. Containers keep running. The hosts may run Docker or Pontoon's engine. No host is added or let back in.",
         )
         .arg(hosts_arg().help("Hosts, as ssh names them; localhost for this one [default: all, as mesh add has reached them]"))
@@ -71,7 +72,7 @@ fn add_command() -> Command {
              Beside Docker, it installs this program as the service pontoon-mesh. Pontoon's engine gets the settings mesh and \
              mesh-password-file in its daemon.json, and is restarted. Neither dockerd nor a container is restarted. The command \
              then waits until the hosts reach each other. One host needs port 6783 open, for TCP and UDP; the others may be behind NAT.\n\n\
-             To add a host to a mesh, name one of its hosts too. Those that have the service already are upgraded to this program.\n\n\
+             To add a host to a mesh, name one of its hosts too. Those that have Pontoon already keep their program: mesh upgrade replaces it.\n\n\
              Beside Docker, a host that was removed, cloned or restored from a snapshot stays out of the mesh until you name it here. If it has \
              containers on the mesh's networks, first remove those whose data is outdated, and add --readmit.",
         )

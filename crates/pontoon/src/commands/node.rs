@@ -39,7 +39,8 @@ pub fn command() -> Command {
         .about("Replace the program of the swarm's nodes by this one, over ssh")
         .long_about(
             "Replace the program of the swarm's nodes by this one, over ssh.\n\n\
-             Checks all nodes first. Then upgrades one after the other, managers last, and stops at the first that does not \
+             Checks all nodes first, and refuses if one is older than the release before this one. \
+             Then upgrades one after the other, managers last, and stops at the first that does not \
              come back. Containers keep running. A node with a .deb or .rpm gets the new package, which needs --from.",
         )
         .arg(hosts.clone().help("Nodes, as ssh names them [default: all, as node add has reached them, or else at their addresses in the swarm]"));

@@ -27,6 +27,16 @@ impl Machine {
         Self::start(host)
     }
 
+    /// Makes the installed program report another release, whose version has the same length.
+    pub fn pretend_release(&self, release: &str) {
+        let own = env!("CARGO_PKG_VERSION").replace('.', "\\.");
+        self.ok(&format!(
+            "LC_ALL=C sed -i 's/+pontoon\\.{own}/+pontoon.{release}/g; s/{own} (/{release} (/g' /usr/local/bin/pontoon"
+        ));
+        let version = self.ok("/usr/local/bin/pontoon --version");
+        assert!(version.contains(release), "{version}");
+    }
+
     /// Shuts the system down in order, and starts it again. The host's network namespace stays as it is.
     pub fn reboot(&mut self) {
         self.sh("systemctl poweroff");

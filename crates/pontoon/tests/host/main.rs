@@ -25,3 +25,4 @@ mod packages;
 mod restarts;
 mod runtimes;
 mod server;
+mod skipped_releases;

@@ -19,7 +19,7 @@ fn restarts_lose_no_packet_and_a_crash_leaves_dockers_names() {
         "systemctl kill --kill-who=main -s KILL pontoon-mesh",
         "systemctl stop pontoon-mesh",
         &format!(
-            "echo >>/usr/sbin/pontoon && /usr/sbin/pontoon mesh add localhost {}",
+            "echo >>/usr/sbin/pontoon && /usr/sbin/pontoon mesh upgrade localhost {}",
             h2.addr
         ),
         "cmp /usr/sbin/pontoon /proc/$(systemctl show -P MainPID pontoon-mesh)/exe",

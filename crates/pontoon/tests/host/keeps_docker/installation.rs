@@ -188,6 +188,23 @@ fn mesh_upgrade_finds_all_hosts_and_loses_no_packet() {
         "HOME=/root pontoon mesh add {} {}",
         h1.addr, h2.addr
     ));
+    m1.ok(&format!(
+        "HOME=/root /newer mesh add {} {}",
+        h1.addr, h2.addr
+    ));
+    m1.ok("cmp /usr/sbin/pontoon /usr/local/bin/pontoon");
+
+    m2.ok("cp /usr/local/bin/pontoon /present");
+    m2.pretend_release("0.5.0");
+    let add = format!("add {}", h2.addr);
+    for command in ["upgrade", "upgrade localhost", &add] {
+        let line = format!("HOME=/root /newer mesh {command}");
+        let said = m1.ok(&format!("! {line} 2>&1"));
+        assert!(said.contains("it runs Pontoon 0.5.0"), "{said}");
+    }
+    m1.ok("cmp /usr/sbin/pontoon /usr/local/bin/pontoon");
+    m2.ok("mv /present /usr/local/bin/pontoon");
+
     m1.ok("HOME=/root /newer mesh upgrade");
     let size = m1.ok("stat -c %s /newer");
     for machine in [&m1, &m2] {

@@ -32,9 +32,9 @@ fn a_removed_restored_or_cloned_host_stays_out_until_it_is_added() {
         assert_eq!(answer(&h1, "app", "db 80"), "");
     };
     let add = || {
-        let upgrade = format!("pontoon mesh add localhost {}", h2.addr);
-        assert_refused(&m1, &upgrade, "outdated data: db.");
-        let said = m1.ok(&format!("{upgrade} --readmit 2>&1"));
+        let add = format!("pontoon mesh add localhost {}", h2.addr);
+        assert_refused(&m1, &add, "outdated data: db.");
+        let said = m1.ok(&format!("{add} --readmit 2>&1"));
         assert!(said.contains("that they have: db\n"), "{said}");
         is_in();
         // A former id that the mesh still lists would hold up the audit.

@@ -2,6 +2,7 @@
 
 use super::{address, answer, assert_clean, assert_refused, boot, lab, pings, server};
 use crate::common::last_release;
+use crate::common::promise::earlier_release;
 use crate::common::{Shell as _, eventually_eq};
 
 #[test]
@@ -18,7 +19,7 @@ fn hosts_are_upgraded_one_by_one_and_a_failed_upgrade_is_undone() {
     h1.ok(&server("app", "--network net"));
     h2.ok(&server("db", "--network net"));
     let monitor = pings(&m1, "app", &address(&h2, "db"));
-    let upgrade = |host: &str| format!("/usr/sbin/pontoon mesh add {host}");
+    let upgrade = |host: &str| format!("/usr/sbin/pontoon mesh upgrade {host}");
     let works = || {
         for host in [&h1, &h2] {
             let both = "docker run --rm --network net busybox sh -c 'nc app 80; nc db 80'";
@@ -30,7 +31,6 @@ fn hosts_are_upgraded_one_by_one_and_a_failed_upgrade_is_undone() {
     m1.ok("cd /etc/systemd/system && mkdir pontoon-mesh.service.d && \
          printf '[Service]\\nExecStartPre=cmp /old /usr/local/bin/pontoon\\n' >pontoon-mesh.service.d/old.conf");
     assert_refused(&m1, &upgrade("localhost"), "The former program runs again");
-    m1.ok("! find /etc /run -name 'pontoon-mesh-absent*' | grep .");
     works();
     m1.ok("rm -r /etc/systemd/system/pontoon-mesh.service.d");
 
