@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use disk::Survives;
 use engine_types::{Error, Result};
+use parking_lot::{Mutex, MutexGuard};
 use plugin_server::ObjectDir;
 use serde_json::Value;
 use tokio::sync::oneshot;
@@ -84,7 +85,7 @@ impl Driver {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {

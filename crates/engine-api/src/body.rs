@@ -231,9 +231,9 @@ mod tests {
     #[tokio::test]
     async fn sends_each_line_at_once() {
         let (sender, receiver) = mpsc::channel(4);
-        let receiver = std::sync::Arc::new(std::sync::Mutex::new(Some(receiver)));
+        let receiver = std::sync::Arc::new(parking_lot::Mutex::new(Some(receiver)));
         let events = async move || {
-            let receiver = receiver.lock().unwrap().take().unwrap();
+            let receiver = receiver.lock().take().unwrap();
             json_lines(ReceiverStream::new(receiver))
         };
         let routes = Router::new().route("/events", get(events));

@@ -4,7 +4,9 @@
 //! exec, and would take that of a running process for 0.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 const MAX_REMEMBERED: usize = 4096;
 
@@ -14,14 +16,14 @@ pub struct CutStreams(Arc<Mutex<VecDeque<String>>>);
 
 impl CutStreams {
     pub fn add(&self, path: &str) {
-        let mut paths = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut paths = self.0.lock();
         paths.push_front(path.to_owned());
         paths.truncate(MAX_REMEMBERED);
     }
 
     /// Returns true once for each stream that was cut.
     pub fn take(&self, path: &str) -> bool {
-        let mut paths = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut paths = self.0.lock();
         let position = paths.iter().position(|other| other == path);
         position
             .and_then(|position| paths.remove(position))

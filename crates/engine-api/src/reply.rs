@@ -97,7 +97,7 @@ mod tests {
     /// Errors in the log are for faults of the daemon.
     #[test]
     fn logs_failed_requests_below_level_error() {
-        struct Loudest(std::sync::Mutex<Option<tracing::Level>>);
+        struct Loudest(parking_lot::Mutex<Option<tracing::Level>>);
         impl tracing::Subscriber for Loudest {
             fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
                 true
@@ -108,17 +108,17 @@ mod tests {
             fn record(&self, _: &tracing::span::Id, _: &tracing::span::Record<'_>) {}
             fn record_follows_from(&self, _: &tracing::span::Id, _: &tracing::span::Id) {}
             fn event(&self, event: &tracing::Event<'_>) {
-                *self.0.lock().unwrap() = Some(*event.metadata().level());
+                *self.0.lock() = Some(*event.metadata().level());
             }
             fn enter(&self, _: &tracing::span::Id) {}
             fn exit(&self, _: &tracing::span::Id) {}
         }
-        let seen = std::sync::Arc::new(Loudest(std::sync::Mutex::default()));
+        let seen = std::sync::Arc::new(Loudest(parking_lot::Mutex::default()));
         tracing::subscriber::with_default(seen.clone(), || {
             let error = Error::system("Bind for 0.0.0.0:80 failed: port is already allocated");
             Failure(error).into_response()
         });
-        assert_eq!(*seen.0.lock().unwrap(), Some(tracing::Level::INFO));
+        assert_eq!(*seen.0.lock(), Some(tracing::Level::INFO));
     }
 
     #[tokio::test]

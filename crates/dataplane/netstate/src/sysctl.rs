@@ -4,8 +4,8 @@ use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags, openat};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 
@@ -75,7 +75,7 @@ fn read_file(path: &Path) -> io::Result<String> {
     const READS_OF_SHARED_PROCFS: u64 = 64;
     const READS_OF_ONE_PROCFS: u64 = 512;
     static OWN: Mutex<(u64, Option<OwnedFd>)> = Mutex::new((0, None));
-    let (reads, own) = &mut *OWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let (reads, own) = &mut *OWN.lock();
     *reads += 1;
     if *reads % READS_OF_ONE_PROCFS == READS_OF_SHARED_PROCFS {
         *own = new_procfs().ok();

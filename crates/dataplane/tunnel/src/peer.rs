@@ -2,15 +2,15 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::config::PeerStatus;
 use crate::counter::Counters;
 use crate::endpoints::{Current, Paths};
 use crate::esp::Opened;
 use crate::replay::{FAR_AHEAD, Window};
-use crate::sys::lock;
 use crate::wire::Endpoint;
 
 /// How far the packets that arrive first in a session may be out of order.
@@ -94,7 +94,7 @@ impl Peer {
     ///
     /// No packet is known to be new until the peer has answered a ping.
     pub fn accept(&self, number: u64, opened: &Opened, now: Instant) -> bool {
-        let mut received = lock(&self.received);
+        let mut received = self.received.lock();
         let window = received.window.as_mut();
         let window = window.filter(|window| window.is_new(number));
         let is_new = window.map(|window| window.insert(number)).is_some();
@@ -106,12 +106,13 @@ impl Peer {
 
     /// The highest number received, once a packet was known to be fresh.
     pub fn highest(&self) -> Option<u64> {
-        lock(&self.received).window.as_deref().map(Window::highest)
+        self.received.lock().window.as_deref().map(Window::highest)
     }
 
     /// Begins to accept the numbers after `last`, unless packets are accepted already.
     pub fn begin_window(&self, last: u64) {
-        lock(&self.received)
+        self.received
+            .lock()
             .window
             .get_or_insert_with(|| Window::after(last).into());
     }
@@ -119,7 +120,7 @@ impl Peer {
     /// Follows a peer whose fresh packet shows that it has started again with lower numbers.
     /// Returns whether it has.
     pub fn rewind_window(&self, fresh: u64) -> bool {
-        let mut received = lock(&self.received);
+        let mut received = self.received.lock();
         let window = received.window.as_deref_mut();
         let window = window.filter(|window| window.is_far_ahead_of(fresh));
         window
@@ -137,7 +138,7 @@ impl Peer {
     }
 
     pub fn set_seen_at(&self, address: SocketAddr) {
-        *lock(&self.seen_at) = Some(address);
+        *self.seen_at.lock() = Some(address);
     }
 
     /// Counts a packet that was dropped.
@@ -147,7 +148,7 @@ impl Peer {
 
     /// The bytes in both directions.
     pub fn bytes(&self) -> u64 {
-        self.sent_bytes.load(Ordering::Relaxed) + lock(&self.received).bytes
+        self.sent_bytes.load(Ordering::Relaxed) + self.received.lock().bytes
     }
 
     pub fn count_sent(&self, bytes: usize) {
@@ -155,7 +156,7 @@ impl Peer {
     }
 
     pub fn paths(&self) -> MutexGuard<'_, Paths> {
-        lock(&self.paths)
+        self.paths.lock()
     }
 
     pub fn current(&self) -> Option<Current> {
@@ -164,7 +165,7 @@ impl Peer {
 
     pub fn status(&self) -> PeerStatus {
         let current = self.current();
-        let received = lock(&self.received);
+        let received = self.received.lock();
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let dropped = REASONS.iter().zip(&self.dropped);
         let dropped = dropped.map(|(reason, count)| (reason.to_string(), load(count)));
@@ -174,7 +175,7 @@ impl Peer {
                 .and_then(|current| current.route.endpoint())
                 .map(Endpoint::address),
             relayed: current.is_some_and(|current| current.relayed),
-            seen_at: *lock(&self.seen_at),
+            seen_at: *self.seen_at.lock(),
             last_heard: received.heard.map(|at| at.elapsed()),
             round_trip: current.map(|current| current.round_trip),
             sent_packets: load(&self.next) - self.first,

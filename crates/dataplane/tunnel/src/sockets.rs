@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::sys::lock;
+use parking_lot::Mutex;
+
 use crate::tcp::Tcp;
 use crate::udp::Udp;
 use crate::wire::{Endpoint, Wire};
@@ -27,7 +28,7 @@ pub struct Sockets {
 
 impl Sockets {
     fn source(&self, to: SocketAddr) -> Option<IpAddr> {
-        let (source, since) = *lock(&self.sources).get(&to)?;
+        let (source, since) = *self.sources.lock().get(&to)?;
         (since.elapsed() < SOURCE_TIMEOUT).then_some(source)
     }
 
@@ -79,7 +80,7 @@ impl Wire for Sockets {
     }
 
     fn set_source(&self, to: SocketAddr, source: IpAddr) {
-        let mut sources = lock(&self.sources);
+        let mut sources = self.sources.lock();
         // The next pings bring back those that are in use.
         if sources.len() >= MAX_SOURCES {
             sources.clear();

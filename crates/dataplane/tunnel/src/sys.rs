@@ -2,10 +2,10 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use netstate::socket::set_option;
+use parking_lot::{Mutex, MutexGuard};
 use socket2::{Domain, Socket, Type};
 
 /// Room for the bursts of several senders.
@@ -22,10 +22,6 @@ pub fn bind(address: SocketAddr, kind: Type, is_shared: bool) -> io::Result<Sock
     socket.set_reuse_port(is_shared)?;
     socket.bind(&address.into())?;
     Ok(socket)
-}
-
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub fn enlarge_buffers(socket: &Socket) {

@@ -9,10 +9,11 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use netstate::socket::set_option;
+use parking_lot::Mutex;
 use rustix::event::{EventfdFlags, eventfd};
 use socket2::{SockRef, Type};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -24,7 +25,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::debug;
 
-use crate::sys::{bind, lock};
+use crate::sys::bind;
 use crate::wire::{Endpoint, Received};
 
 /// From an empty ESP packet to a jumbo frame.
@@ -134,22 +135,22 @@ impl Tcp {
     }
 
     pub fn keep(&self, address: SocketAddr) {
-        if let Some(connection) = lock(&self.connections).get(&address) {
-            *lock(&connection.kept) = Some(Instant::now());
+        if let Some(connection) = self.connections.lock().get(&address) {
+            *connection.kept.lock() = Some(Instant::now());
         }
     }
 
     pub fn close_all(&self) {
-        for (_, connection) in lock(&self.connections).drain() {
+        for (_, connection) in self.connections.lock().drain() {
             connection.closed.notify_one();
         }
     }
 
     /// Queues `data` as datagrams of `size` bytes each; the last may be shorter. Does not wait.
     pub fn send(&self, to: SocketAddr, data: &[u8], size: usize) -> io::Result<()> {
-        let connection = lock(&self.connections).get(&to).cloned();
+        let connection = self.connections.lock().get(&to).cloned();
         let connection = connection.ok_or(io::ErrorKind::NotConnected)?;
-        let mut queue = lock(&connection.queue);
+        let mut queue = connection.queue.lock();
         let limit = MAX_QUEUED + RESERVE * usize::from(data.len() <= SMALL);
         // The other end would close the connection at a wrong length, which a relay may be handed.
         for datagram in data.chunks(size) {
@@ -165,7 +166,9 @@ impl Tcp {
     /// Does not wait. The buffer must have room for 64 KiB.
     pub fn receive(&self, buffer: &mut [u8]) -> io::Result<Received<Endpoint>> {
         rustix::io::read(&self.ready, &mut [0; 8])?;
-        let (data, size, from) = lock(&self.inbox)
+        let (data, size, from) = self
+            .inbox
+            .lock()
             .try_recv()
             .map_err(|_| io::ErrorKind::WouldBlock)?;
         buffer[..data.len()].copy_from_slice(&data);
@@ -178,7 +181,7 @@ impl Tcp {
     }
 
     fn open(self: &Arc<Self>, address: SocketAddr, accepted: Option<TcpStream>) {
-        let mut connections = lock(&self.connections);
+        let mut connections = self.connections.lock();
         if connections.contains_key(&address) || connections.len() >= MAX_CONNECTIONS {
             return;
         }
@@ -204,7 +207,9 @@ impl Tcp {
                 () = connection.expire() => {}
                 () = connection.closed.notified() => {}
             }
-            lock(&tcp.connections).retain(|_, other| !Arc::ptr_eq(other, &connection));
+            tcp.connections
+                .lock()
+                .retain(|_, other| !Arc::ptr_eq(other, &connection));
         });
     }
 
@@ -294,11 +299,13 @@ impl AsFd for Tcp {
 
 impl Connection {
     fn is_stranger(&self) -> bool {
-        lock(&self.kept).is_none()
+        self.kept.lock().is_none()
     }
 
     fn deadline(&self) -> Instant {
-        lock(&self.kept).map_or(self.opened + STRANGER_TIMEOUT, |at| at + PEER_TIMEOUT)
+        self.kept
+            .lock()
+            .map_or(self.opened + STRANGER_TIMEOUT, |at| at + PEER_TIMEOUT)
     }
 
     async fn expire(&self) {
@@ -310,7 +317,7 @@ impl Connection {
     async fn write(&self, mut writer: WriteHalf<'_>) -> io::Result<()> {
         loop {
             self.filled.notified().await;
-            let queued = std::mem::take(&mut *lock(&self.queue));
+            let queued = std::mem::take(&mut *self.queue.lock());
             writer.write_all(&queued).await?;
         }
     }
@@ -367,7 +374,7 @@ mod tests {
         let mut strangers = Vec::new();
         for _ in 0..MAX_STRANGERS + 20 {
             strangers.push(TcpStream::connect(listener.address).await.unwrap());
-            assert!(lock(&server.connections).len() <= MAX_STRANGERS + 1);
+            assert!(server.connections.lock().len() <= MAX_STRANGERS + 1);
         }
         for mut stranger in strangers {
             timeout(PATIENCE, stranger.read_u8())
@@ -394,7 +401,7 @@ mod tests {
             let accepted = TcpStream::from_std(stream.try_clone().unwrap()).unwrap();
             tcp.open(([192, 0, 2, 1], port).into(), Some(accepted));
         }
-        let connections = lock(&tcp.connections);
+        let connections = tcp.connections.lock();
         assert_eq!(connections.len(), MAX_STRANGERS);
         assert!(connections.contains_key(&listener.address));
     }

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
 use crate::offload::Offload;
-use crate::sys::lock;
 use crate::wire::Endpoint;
 
 /// How many packets wait, for all hosts together.
@@ -63,7 +63,7 @@ impl Queue {
 impl Waiting {
     /// Returns the packets that have to make room.
     pub fn push(&self, packet: Packet) -> Vec<Packet> {
-        let mut queue = lock(&self.0);
+        let mut queue = self.0.lock();
         queue.bytes += packet.data.len();
         *queue.counts.entry(packet.to).or_default() += 1;
         queue.packets.push_back(packet);
@@ -78,6 +78,6 @@ impl Waiting {
     }
 
     pub fn take(&self) -> VecDeque<Packet> {
-        std::mem::take(&mut *lock(&self.0)).packets
+        std::mem::take(&mut *self.0.lock()).packets
     }
 }

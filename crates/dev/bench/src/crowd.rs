@@ -1,10 +1,10 @@
 //! Time that networking takes on a host with a hundred containers. They are kept for all figures.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use parking_lot::Mutex;
 
 use crate::bridge::connects;
 use crate::statistics::percentile;
@@ -61,7 +61,7 @@ fn each(at_a_time: usize, work: impl Fn(usize) -> Result<()> + Sync) -> Result<V
             }
             let began = Instant::now();
             let done = work(i).map(|()| began.elapsed());
-            let mut took = took.lock().unwrap_or_else(|e| e.into_inner());
+            let mut took = took.lock();
             match (&mut *took, done) {
                 (Ok(list), Ok(one)) => list.push(one),
                 (Ok(_), Err(error)) => *took = Err(error),
@@ -74,5 +74,5 @@ fn each(at_a_time: usize, work: impl Fn(usize) -> Result<()> + Sync) -> Result<V
             scope.spawn(run);
         }
     });
-    took.into_inner().unwrap_or_else(|e| e.into_inner())
+    took.into_inner()
 }

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use engine_types::container::HostConfig;
 use engine_types::{Error, Result};
+use parking_lot::Mutex;
 use registry::Registries;
 use tokio::sync::watch;
 

@@ -24,13 +24,6 @@ pub async fn blocking<T: Send + 'static>(
         .doing("run a blocking task")?
 }
 
-/// Locks a mutex, also after a panic of its holder: every update here is one assignment or insertion, so the data is whole.
-pub(crate) fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
-}
-
 /// Waits for a future, on a thread that may block.
 pub(crate) fn wait<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Handle::current().block_on(future)

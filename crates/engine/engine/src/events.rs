@@ -1,13 +1,12 @@
 //! `docker events`: the last events, and a stream of new ones.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use engine_types::system::{Actor, Event};
+use parking_lot::Mutex;
 use tokio::sync::broadcast;
-
-use crate::error::lock;
 
 /// Number of past events that are kept, as in Docker.
 const HISTORY: usize = 256;
@@ -74,7 +73,7 @@ impl Events {
             time_nano: i64::try_from(now.as_nanosecond()).unwrap_or(i64::MAX),
         };
         // Hold the lock until the event is sent, so that no subscriber misses it or gets it twice.
-        let mut history = lock(&self.0.history);
+        let mut history = self.0.history.lock();
         let mut memory = size + history.iter().map(|(_, size)| size).sum::<usize>();
         while (history.len() == HISTORY || memory > HISTORY_MEMORY)
             && let Some((_, freed)) = history.pop_front()
@@ -89,7 +88,7 @@ impl Events {
 
     /// Returns past events (256 at most), and a receiver of the following ones.
     pub fn subscribe(&self) -> (Vec<Event>, broadcast::Receiver<Event>) {
-        let history = lock(&self.0.history);
+        let history = self.0.history.lock();
         let past = history.iter().map(|(event, _)| event.clone());
         (past.collect(), self.0.live.subscribe())
     }

@@ -1,11 +1,10 @@
 //! Counters and durations of the engine's work, for monitoring.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
-use crate::error::lock;
+use parking_lot::Mutex;
 
 /// Upper bounds of the buckets of a [`Histogram`], in seconds: those of Docker.
 pub const BUCKETS: [f64; 11] = [
@@ -39,7 +38,7 @@ impl Metrics {
     /// Counts an action that has succeeded.
     pub fn record(&self, action: Action, begin: Instant) {
         let seconds = begin.elapsed().as_secs_f64();
-        let mut durations = lock(&self.durations);
+        let mut durations = self.durations.lock();
         let histogram = durations.entry(action).or_default();
         histogram.count += 1;
         histogram.seconds += seconds;
@@ -49,6 +48,6 @@ impl Metrics {
     }
 
     pub fn durations(&self) -> BTreeMap<Action, Histogram> {
-        lock(&self.durations).clone()
+        self.durations.lock().clone()
     }
 }

@@ -1,10 +1,11 @@
 //! Starts the engine on its data folder, and shuts it down while containers keep running.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 
 use engine_types::{Error, Result};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use crate::config::Config;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use kv::{Entry, Event, RollbackFilter, Store};
+use parking_lot::Mutex;
 use peers::{Identity, LocalEndpoints, NameRecord, News, PeerExchange, RemoteEndpoint};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
@@ -44,7 +45,7 @@ impl Exchange {
 impl PeerExchange for Exchange {
     async fn announce(&self, local: &LocalEndpoints) {
         {
-            let mut watches = self.watches.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut watches = self.watches.lock();
             watches.retain(|id, _| id.is_empty() || local.networks.contains_key(id));
             for network in local.networks.keys() {
                 watches.entry(network.clone()).or_insert_with(|| {

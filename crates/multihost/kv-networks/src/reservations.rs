@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use engine_types::{Error, Result};
 use kv::{Entry, Expected};
+use parking_lot::{Mutex, MutexGuard};
 use peers::LocalEndpoints;
 use serde::{Deserialize, Serialize};
 
@@ -61,7 +62,7 @@ impl Reservations {
     }
 
     fn joining(&self) -> MutexGuard<'_, BTreeMap<(Place, String), Claim>> {
-        self.joining.lock().unwrap_or_else(PoisonError::into_inner)
+        self.joining.lock()
     }
 
     /// Returns false if another container was faster.

@@ -3,12 +3,13 @@
 //! There are no leases: each key has a time of its own. The keys of a [`Lease`] are renewed one by one.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use encodings::percent;
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::Method;
 use serde::Deserialize;
 use tokio::sync::mpsc;
@@ -183,7 +184,7 @@ impl EtcdV2 {
     }
 
     fn leases(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leases.lock()
     }
 
     fn keys_of(&self, lease: &str) -> Vec<String> {

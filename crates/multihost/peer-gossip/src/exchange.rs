@@ -1,11 +1,11 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use gossip::{Event, Gossip};
+use parking_lot::Mutex;
 use peers::{LocalEndpoints, News, PeerExchange, RemoteEndpoint};
 use tokio::sync::mpsc;
 use tracing::{debug, warn};
@@ -49,10 +49,7 @@ impl GossipExchange {
     }
 
     fn set_withdrawn(&self, network: &str, endpoint: &str, record: Option<Bytes>) {
-        let mut withdrawn = self
-            .withdrawn
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut withdrawn = self.withdrawn.lock();
         let id = (network.to_owned(), endpoint.to_owned());
         match record {
             Some(record) => withdrawn.insert(id, record),
@@ -166,10 +163,7 @@ impl PeerExchange for GossipExchange {
 
     fn confirm(&self, withdrawn: &[(String, String)]) {
         let records: Vec<_> = {
-            let known = self
-                .withdrawn
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let known = self.withdrawn.lock();
             let records = withdrawn.iter().filter_map(|id| known.get_key_value(id));
             let records = records.map(|(id, record)| (id.clone(), record.clone()));
             records.collect()

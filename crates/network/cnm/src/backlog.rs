@@ -1,10 +1,9 @@
 //! Work that piles up until a background task takes all of it at once.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::locks::lock;
 
 #[derive(Default)]
 pub(crate) struct Backlog<T> {
@@ -15,15 +14,15 @@ pub(crate) struct Backlog<T> {
 
 impl<T: Default + PartialEq> Backlog<T> {
     pub fn add(&self, add: impl FnOnce(&mut T)) {
-        add(&mut lock(&self.work));
+        add(&mut self.work.lock());
         self.added.notify_one();
     }
 
     pub fn take(&self) -> T {
-        std::mem::take(&mut lock(&self.work))
+        std::mem::take(&mut self.work.lock())
     }
 
     pub fn is_empty(&self) -> bool {
-        *lock(&self.work) == T::default()
+        *self.work.lock() == T::default()
     }
 }

@@ -4,11 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use engine_types::{Error, Result};
 use ipnet::IpNet;
 use netstate::{KernelNetwork, Ns, OwnerRows, Row};
+use parking_lot::{Mutex, MutexGuard};
 use peers::LocalEndpoints;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
@@ -19,7 +20,7 @@ use crate::desired::move_to_table;
 use crate::encrypted_tunnel::EncryptedTunnel;
 use crate::events::Events;
 use crate::ingress::Ingress;
-use crate::locks::{NetworkLock, NetworkLocks, PerId, lock};
+use crate::locks::{NetworkLock, NetworkLocks, PerId};
 use crate::model::{Network, Scope};
 use crate::policies::Policies;
 use crate::resolver_client::ResolverClient;
@@ -139,12 +140,12 @@ impl Context {
 
     /// Locks the state. The guard must not be held across an await.
     pub fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     /// The control plane that manages networks of this scope.
     pub fn control_plane(&self, scope: Scope) -> Option<Arc<dyn ControlPlane>> {
-        lock(&self.control_planes).get(&scope).cloned()
+        self.control_planes.lock().get(&scope).cloned()
     }
 
     /// The control plane that a network belongs to.
@@ -156,7 +157,7 @@ impl Context {
     }
 
     pub fn control_planes(&self) -> Vec<(Scope, Arc<dyn ControlPlane>)> {
-        let planes = lock(&self.control_planes);
+        let planes = self.control_planes.lock();
         let planes = planes.iter().map(|(scope, plane)| (*scope, plane.clone()));
         planes.collect()
     }
@@ -216,7 +217,7 @@ impl Context {
         let network_lock = network_lock.clone();
         let commit = tokio::task::spawn_blocking(move || {
             let stored = store.set_network(&network_lock, network)?;
-            let mut state = lock(&state);
+            let mut state = state.lock();
             state.networks.apply(stored);
             state.refresh_zone(network_lock.id());
             Ok(())

@@ -20,8 +20,9 @@
 //!    store, and the context's `control_planes`, `waiting`, `sent_packets` and two watch channels.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 /// One value for each id, as long as somebody refers to it.
@@ -34,7 +35,7 @@ impl<T: Default> PerId<T> {
     }
 
     fn in_use(&self) -> MutexGuard<'_, BTreeMap<String, Arc<T>>> {
-        let mut values = lock(&self.0);
+        let mut values = self.0.lock();
         values.retain(|_, value| Arc::strong_count(value) > 1);
         values
     }
@@ -93,9 +94,4 @@ impl NetworkLock {
     pub fn id(&self) -> &str {
         &self.id
     }
-}
-
-/// Locks a mutex whose data is valid even after a panic.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,12 +1,12 @@
 //! The policy filters of this host and the flows that they report, with their locks.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::locks::lock;
 use crate::watching::{AppliedFilters, Watching};
 
 /// All flows are recorded this long after somebody has asked for them.
@@ -42,7 +42,7 @@ impl Policies {
 
     /// Locks the recorded flows. The guard must not be held across an await.
     pub fn watching(&self) -> MutexGuard<'_, Watching> {
-        lock(&self.watching)
+        self.watching.lock()
     }
 
     /// Whether the flows of all networks are recorded, also of those without a policy.

@@ -1,9 +1,9 @@
 //! Lookups that have failed, over all resolvers of this process. They are only kept while somebody fetches them.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::wire;
@@ -93,9 +93,7 @@ impl Kept {
 
 /// Returns the lookups over UDP that have failed since the last call, if that was a moment ago.
 pub fn take_failures() -> Failures {
-    KEPT.lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .take(Instant::now())
+    KEPT.lock().take(Instant::now())
 }
 
 pub(crate) fn note(sandbox: &str, reply: &[u8]) {
@@ -117,7 +115,7 @@ pub(crate) fn note_forbidden(sandbox: &str, name: &str, is_refused: bool) {
 }
 
 fn keep(sandbox: &str, cause: Cause, name: impl FnOnce() -> Option<String>) {
-    let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut kept = KEPT.lock();
     let is_wanted = kept.is_wanted(Instant::now());
     let Some(name) = is_wanted.then(name).flatten() else {
         return;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -11,6 +11,7 @@ use cnm::model::Scope;
 use cnm::plugin::{IpamPlugin, NetworkPlugin};
 use engine_types::{Error, Result};
 use futures_util::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::address::Address;
@@ -136,7 +137,7 @@ impl Plugins {
                 known.extend(plugin.kinds.iter().map(|kind| (*kind, plugin.name.clone())));
             }
         }
-        let active = lock(&self.active).clone();
+        let active = self.active.lock().clone();
         for (name, plugin) in active {
             if let Source::Host(spec) = plugin.source
                 && find(&self.dirs, &name) == Ok(Some(spec))
@@ -158,7 +159,7 @@ impl Plugins {
     async fn scan(&self, name: &str) -> Option<Result<ActivePlugin>> {
         let spec = find(&self.dirs, name).ok()??;
         let client = Client::new(name, &spec, self.timeout).ok()?;
-        let was_silent = lock(&self.silent).contains(name);
+        let was_silent = self.silent.lock().contains(name);
         let limit = if was_silent { WHILE_HANGING } else { SCAN };
         let activated = tokio::time::timeout(limit, async {
             // Do not wait for a plugin that has ended and left its socket.
@@ -168,10 +169,10 @@ impl Plugins {
             self.activated(name, Source::Host(spec)).await.ok()
         });
         let Ok(plugin) = activated.await else {
-            lock(&self.silent).insert(name.to_owned());
+            self.silent.lock().insert(name.to_owned());
             return Some(Err(no_answer(name)));
         };
-        lock(&self.silent).remove(name);
+        self.silent.lock().remove(name);
         plugin.map(Ok)
     }
 
@@ -225,7 +226,9 @@ impl Plugins {
     }
 
     async fn activated(&self, name: &str, source: Source) -> Result<ActivePlugin> {
-        let activating = lock(&self.activating)
+        let activating = self
+            .activating
+            .lock()
             .entry(name.to_owned())
             .or_default()
             .clone();
@@ -238,12 +241,12 @@ impl Plugins {
         let _activating = tokio::time::timeout(self.timeout, activating.lock())
             .await
             .map_err(timed_out)?;
-        let known = lock(&self.active).get(name).cloned();
+        let known = self.active.lock().get(name).cloned();
         if let Some(active) = known.filter(|active| active.source == source) {
             return Ok(active);
         }
         let active = self.activate(name, source).await?;
-        lock(&self.active).insert(name.to_owned(), active.clone());
+        self.active.lock().insert(name.to_owned(), active.clone());
         Ok(active)
     }
 
@@ -342,10 +345,6 @@ fn volume_driver(plugin: ActivePlugin) -> VolumeDriver {
         client: plugin.client,
         files,
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|e| e.into_inner())
 }
 
 fn no_answer(name: &str) -> Error {

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::{fmt, io};
 
 use cnm::resolvers::{NamePolicy, Resolved};
 use dns::{Permission, Resolution};
 use netstate::ResolvedAddresses;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::lookups::Lookups;
 use crate::update::Parts;
@@ -206,7 +207,7 @@ impl GateState {
 
 impl Gate {
     fn lock(&self) -> MutexGuard<'_, GateState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

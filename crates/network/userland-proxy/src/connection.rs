@@ -3,12 +3,12 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cnm::{RelayedPort, mark_for, relayed_address};
 use netstate::ConntrackLookup;
 use netstate::socket::set_option;
+use parking_lot::Mutex;
 use peers::ProxyHeader;
 use rustix::net::sockopt;
 use socket2::SockRef;
@@ -129,7 +129,7 @@ fn addresses(
         false => sockopt::ipv6_original_dst(client)?.into(),
     };
     let origin = {
-        let mut origins = origins.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut origins = origins.lock();
         origins.original(local, peer).map_err(io::Error::other)?
     };
     // A connection that the host's connection tracking does not know was not translated there.

@@ -4,10 +4,10 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 
 use cnm::RelayedPort;
 use netstate::{ADMITTED_LABEL, ConntrackLookup};
+use parking_lot::Mutex;
 
 /// It is opened for the first client, because a kernel without filtered ports may have no conntrack.
 static CONNTRACK: Mutex<Option<ConntrackLookup>> = Mutex::new(None);
@@ -17,7 +17,7 @@ pub fn check_admitted(port: &RelayedPort, client: SocketAddr, own: SocketAddr) -
     if !port.is_filtered || own.ip().is_loopback() {
         return Ok(());
     }
-    let mut opened = CONNTRACK.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut opened = CONNTRACK.lock();
     let conntrack = match &mut *opened {
         Some(conntrack) => conntrack,
         None => opened.insert(ConntrackLookup::open().map_err(io::Error::other)?),

@@ -2,12 +2,13 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use admission::Clients;
 use anyhow::{Context as _, Result};
 use cnm::proxy_port;
 use netstate::ConntrackLookup;
+use parking_lot::Mutex;
 use sidecar::{Control, FileId, file_id};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;

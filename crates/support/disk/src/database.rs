@@ -5,8 +5,8 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use redb::{ReadTransaction, ReadableDatabase, ReadableTable as _, TableError, WriteTransaction};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -96,20 +96,20 @@ impl Database {
         f: impl FnOnce(&redb::Database) -> Result<T, redb::Error>,
     ) -> Result<T, Error> {
         let error = |problem| Error::new(&self.file, problem);
-        let mut redb = self.redb.read().unwrap_or_else(PoisonError::into_inner);
+        let mut redb = self.redb.read();
         if redb.is_none() {
             drop(redb);
-            let mut closed = self.redb.write().unwrap_or_else(PoisonError::into_inner);
+            let mut closed = self.redb.write();
             if closed.is_none() {
                 *closed = Some(open_redb(&self.file, self.options).map_err(error)?);
             }
             drop(closed);
-            redb = self.redb.read().unwrap_or_else(PoisonError::into_inner);
+            redb = self.redb.read();
         }
         let result = redb.as_ref().map_or(Err(redb::Error::PreviousIo), f);
         drop(redb);
         if let Err(redb::Error::Io(_) | redb::Error::PreviousIo) = &result {
-            *self.redb.write().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.redb.write() = None;
         }
         result.map_err(|problem| error(problem.into()))
     }

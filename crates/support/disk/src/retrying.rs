@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use redb::ReadableTable as _;
 
 use crate::database::Database;
@@ -85,7 +86,7 @@ impl RetryingDatabase {
     /// Returns at once, and has another thread commit the changes. A crash can lose them.
     pub fn write_soon(&self, changes: Vec<Change>) {
         let by_key = changes.into_iter().map(|c| ((c.table, c.key.clone()), c));
-        lock(&self.shared.queued).extend(by_key);
+        self.shared.queued.lock().extend(by_key);
         if self.thread.get().is_none() {
             self.start_thread();
         }
@@ -123,14 +124,10 @@ impl Drop for RetryingDatabase {
     }
 }
 
-fn lock(changes: &Mutex<Backlog>) -> MutexGuard<'_, Backlog> {
-    changes.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Shared {
     fn backlog(&self) -> MutexGuard<'_, Backlog> {
-        let mut backlog = lock(&self.backlog);
-        let queued = std::mem::take(&mut *lock(&self.queued));
+        let mut backlog = self.backlog.lock();
+        let queued = std::mem::take(&mut *self.queued.lock());
         backlog.extend(queued);
         backlog
     }

@@ -1,9 +1,10 @@
 //! What the committed entries have made so far: the swarm's objects and the managers' group.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use raft::eraftpb::{ConfState, Entry, EntryType};
 use swarm_wire::pb;
@@ -51,7 +52,7 @@ impl Shared {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Applied> {
-        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
+        self.applied.lock()
     }
 
     /// Applies a committed entry. Returns the id of its request, and the change of the managers' group if it is one.

@@ -1,10 +1,11 @@
 //! A manager of a simulated swarm: its clock, its connections and its disk belong to the simulation.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use disk::Database;
+use parking_lot::{Mutex, MutexGuard};
 use swarm_wire::pb;
 
 use crate::applied::Shared;
@@ -28,7 +29,7 @@ struct Blocks {
 
 impl Drive {
     fn lock(&self) -> MutexGuard<'_, Blocks> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the disk as it is after a power cut. This one is empty then.

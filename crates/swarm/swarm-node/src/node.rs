@@ -1,9 +1,10 @@
 //! This node's membership in a swarm, and the parts that run while it is a member.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use engine_types::Result;
+use parking_lot::{Mutex, MutexGuard};
 use swarm::agent::Agent;
 use swarm::ca::Identity;
 use swarm::manager::{ControlClient, Manager};
@@ -97,14 +98,11 @@ pub struct OwnManager(Arc<Mutex<Option<Manager>>>);
 
 impl OwnManager {
     pub fn get(&self) -> Option<Manager> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.0.lock().clone()
     }
 
     pub fn replace(&self, manager: Option<Manager>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = manager;
+        *self.0.lock() = manager;
     }
 }
 
@@ -139,9 +137,7 @@ impl LocalNode {
     }
 
     pub fn membership(&self) -> MutexGuard<'_, Membership> {
-        self.membership
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.membership.lock()
     }
 
     pub fn set_membership(&self, membership: Membership) {

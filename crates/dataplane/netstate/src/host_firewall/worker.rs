@@ -4,9 +4,10 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use retry::Backoff;
 use subprocess::firewall::Iptables;
 use tokio::sync::watch;
@@ -55,7 +56,7 @@ pub struct Shared {
 
 impl Shared {
     pub fn change(&self, change: impl FnOnce(&mut Request)) {
-        change(&mut self.request.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.request.lock());
         self.changed.notify_one();
     }
 
@@ -117,10 +118,7 @@ impl Worker {
     /// Waits until an update is needed. Returns `None` when the thread has to end.
     fn next_request(&self) -> Option<Request> {
         let shared = &self.shared;
-        let mut request = shared
-            .request
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut request = shared.request.lock();
         while !request.stop {
             let idle = request.check_at.map_or(Duration::MAX, |at| {
                 let due = request.paused_until.unwrap_or(at).max(at);
@@ -136,8 +134,7 @@ impl Worker {
                     .progress
                     .send_modify(|now| now.generation = request.generation);
             }
-            let woken = shared.changed.wait_timeout(request, idle);
-            request = woken.unwrap_or_else(PoisonError::into_inner).0;
+            shared.changed.wait_for(&mut request, idle);
         }
         None
     }

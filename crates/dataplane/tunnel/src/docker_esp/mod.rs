@@ -7,10 +7,11 @@
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Result, bail};
+use parking_lot::Mutex;
 
 use crate::config::{self, PeerStatus, Status};
 use crate::counter::Counters;
@@ -156,9 +157,7 @@ impl DockerEsp {
             add(&traffic.forged, 1);
             return None;
         };
-        let mut received = { &receiver.received }
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut received = { &receiver.received }.lock();
         if !received.insert(iv ^ sequence, sequence) {
             add(&traffic.repeated, 1);
             return None;

@@ -9,15 +9,15 @@ mod replays;
 pub mod sessions;
 
 use std::net::Ipv4Addr;
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, MutexGuard, OnceLock};
 
 use crate::config::KeyKind;
 use crate::endpoints::Route;
 use crate::host_key::{HostKey, PublicKey};
-use crate::sys::lock;
 use mtu::Mtu;
 use noise::Pair;
+use parking_lot::{Mutex, MutexGuard};
 use punch::{Distance, Punch};
 use replays::Replays;
 use sessions::{Ciphers, Sessions};
@@ -91,7 +91,7 @@ impl Member {
 
     /// Must not be called while another contact or any peer's paths are locked.
     pub fn contact(&self) -> MutexGuard<'_, Contact> {
-        lock(&self.contact)
+        self.contact.lock()
     }
 }
 

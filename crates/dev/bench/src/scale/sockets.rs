@@ -1,11 +1,12 @@
 //! Runs a [`Crowd`] with real sockets: one for each played node's datagrams, and a listener for all.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use gossip::agent::{StreamId, Transmit};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::Notify;
@@ -42,10 +43,7 @@ impl Running {
     }
 
     fn quietly<T>(&self, f: impl FnOnce(&mut Crowd, Instant) -> T) -> T {
-        f(
-            &mut self.0.0.lock().unwrap_or_else(PoisonError::into_inner),
-            Instant::now(),
-        )
+        f(&mut self.0.0.lock(), Instant::now())
     }
 
     async fn receive(self, node: usize, socket: Arc<UdpSocket>) {

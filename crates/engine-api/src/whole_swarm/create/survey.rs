@@ -1,10 +1,11 @@
 //! Collects the inventories of all nodes, and adds the containers that are being created.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use axum::http::Method;
 use engine_types::Result;
+use parking_lot::Mutex;
 use placement::inventory::{Container, Question};
 use placement::{Choice, Survey};
 use swarm_node::remote::{Answers, LONG_WAIT, inventory_target};
@@ -50,7 +51,7 @@ pub async fn claim(
         .await;
     let mut survey = Survey { own, found, failed };
 
-    let mut creations = CREATIONS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut creations = CREATIONS.lock();
     for creation in creations.iter() {
         if creation.ended.get().is_none_or(|ended| *ended >= began) {
             survey.expect(&creation.node_id, &creation.container, &creation.question);

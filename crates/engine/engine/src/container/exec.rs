@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::container::launch;
 use crate::container::user::resolve_user;
 use crate::engine::Engine;
-use crate::error::{Doing, blocking, lock};
+use crate::error::{Doing, blocking};
 use crate::files::directory::remove_dir;
 use crate::runtime::attach::{self, Connection};
 use crate::runtime::bundle::UNKNOWN_EXIT;
@@ -44,7 +44,7 @@ impl Engine {
         let event = format!("exec_create: {}", exec.command());
         self.inner
             .event(&container, &event, &[("execID", exec.id.clone())]);
-        let mut execs = lock(&self.inner.execs);
+        let mut execs = self.inner.execs.lock();
         execs.retain(|_, exec| !exec.is_outdated());
         execs.insert(exec.id.clone(), exec.clone());
         Ok(exec.id.clone())
@@ -259,7 +259,9 @@ impl Engine {
     }
 
     pub(crate) fn find_exec(&self, id: &str) -> Result<Arc<Exec>> {
-        lock(&self.inner.execs)
+        self.inner
+            .execs
+            .lock()
             .get(id)
             .cloned()
             .ok_or_else(|| Error::not_found(format!("No such exec instance: {id}")))

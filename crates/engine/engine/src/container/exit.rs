@@ -10,7 +10,7 @@ use engine_types::{ErrorKind, Result, Time};
 use retry::Backoff;
 
 use crate::engine::Engine;
-use crate::error::{blocking, lock};
+use crate::error::blocking;
 use crate::model::record::Record;
 use crate::runtime::bundle::{End, conmon_of, read_end, was_oom_killed};
 use crate::runtime::process::ended;
@@ -110,7 +110,7 @@ impl Engine {
             tracing::error!(id = container.id, %error, "failed to save the container's exit code");
         }
         self.inner.tear_down(container).await;
-        let process = lock(&container.process).take();
+        let process = container.process.lock().take();
         container.change(|record| record_exit(record, &end, restart));
         if is_new_oom {
             self.inner.event(container, "oom", &[]);
@@ -127,7 +127,7 @@ impl Engine {
             phase.exit_code = end.code;
         });
         if let Some(process) = process {
-            lock(&process.outputs).clear();
+            process.outputs.lock().clear();
         }
         drop(lifecycle);
         if restart {

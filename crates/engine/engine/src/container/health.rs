@@ -10,7 +10,6 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::duration::text;
 use crate::engine::Engine;
-use crate::error::lock;
 use crate::state::container::Container;
 
 /// Docker's defaults.
@@ -155,7 +154,7 @@ async fn probe(
     // The timeout begins once the command runs: a slow start on a busy host is not the command's fault.
     let claimed = engine.exec_claim(&id);
     // Nobody inspects the exec of a check, and an image can ask for a check in each millisecond.
-    lock(&engine.inner.execs).remove(&id);
+    engine.inner.execs.lock().remove(&id);
     let mut attached = claimed?.start(false, None).await;
     let mut read = std::pin::pin!(async {
         while let Some((_, bytes)) = attached.output.recv().await {

@@ -6,7 +6,6 @@ use engine_types::Result;
 use engine_types::container::{ContainerJSONBase, DriverData, InspectResponse};
 
 use crate::engine::Engine;
-use crate::error::lock;
 use crate::runtime::apparmor;
 use crate::spec::security::hidden_paths;
 use crate::volume::mount_points;
@@ -33,7 +32,9 @@ impl Engine {
         };
         let mut argv = record.argv().into_iter();
         let path = argv.next().unwrap_or_default();
-        let execs: Vec<String> = lock(&inner.execs)
+        let execs: Vec<String> = inner
+            .execs
+            .lock()
             .values()
             .filter(|exec| exec.container == container.id && exec.pid().is_some())
             .map(|exec| exec.id.clone())

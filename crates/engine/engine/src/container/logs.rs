@@ -8,7 +8,7 @@ use engine_types::{Error, ErrorKind, Result};
 use tokio::sync::mpsc;
 
 use crate::engine::Engine;
-use crate::error::{Doing, lock};
+use crate::error::Doing;
 use crate::log::config::{self, limits, unknown_driver};
 use crate::log::details::Details;
 use crate::log::files::LogFiles;
@@ -247,7 +247,7 @@ impl Engine {
         // cause that, so its connection stays open.
         let linger = config.open_stdin && config.stdin_once && !stdin;
         let (attached, client) = Client::new(config.tty, stdin, stdout, stderr, linger);
-        let mut waiting = lock(&container.waiting_clients);
+        let mut waiting = container.waiting_clients.lock();
         if let Some(process) = container.process() {
             drop(waiting);
             process.keep_open(client.output.clone());

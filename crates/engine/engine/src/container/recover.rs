@@ -2,21 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cnm::ConnectRequest;
 use engine_types::Result;
 use engine_types::container::HostConfig;
 use engine_types::reference::is_exact;
+use parking_lot::Mutex;
 
 use super::remove::{is_disposable, remove_folder};
 use super::start::record_start;
 use crate::container::exit::{has_policy, record_exit};
 use crate::container::health;
 use crate::engine::{Engine, Inner};
-use crate::error::{blocking, lock};
+use crate::error::blocking;
 use crate::files::directory::{ids_in, remove_dir};
 use crate::files::overlay;
 use crate::model::record::Record;
@@ -181,7 +182,7 @@ impl Engine {
                 record.state.pid = process.pid;
                 record.state.paused = paused;
             });
-            *lock(&container.process) = Some(Arc::new(process));
+            *container.process.lock() = Some(Arc::new(process));
             container.phase.send_modify(|phase| phase.running = true);
             if container.with(|record| record.state != stored) {
                 inner.save_soon(container);

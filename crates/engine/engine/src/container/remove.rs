@@ -10,7 +10,7 @@ use retry::Backoff;
 
 use crate::database::{CONTAINERS, Write};
 use crate::engine::{Engine, Inner};
-use crate::error::{blocking, lock};
+use crate::error::blocking;
 use crate::files::directory::{has_entries, remove_dir};
 use crate::metrics::Action;
 use crate::model::mount::ContainerMount;
@@ -126,8 +126,11 @@ impl Engine {
         .await?;
         inner.store.write(vec![deleted]).await?;
         inner.containers.forget(container);
-        lock(&container.waiting_clients).clear();
-        lock(&inner.execs).retain(|_, exec| exec.container != container.id);
+        container.waiting_clients.lock().clear();
+        inner
+            .execs
+            .lock()
+            .retain(|_, exec| exec.container != container.id);
         let mounts = container.with(|record| record.mounts.clone());
         let auto = container.with(|record| record.host_config.auto_remove);
         let mounts = if volumes || auto { mounts } else { Vec::new() };

@@ -6,16 +6,17 @@
 //!   create sandbox ─────────┘
 //! ```
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use engine_types::{Error, Result, Time};
+use parking_lot::Mutex;
 
 use crate::container::exit::has_policy;
 use crate::container::{health, launch};
 use crate::engine::Engine;
-use crate::error::{Doing, blocking, lock};
+use crate::error::{Doing, blocking};
 use crate::metrics::Action;
 use crate::model::mount::{ContainerMount, Submounts};
 use crate::model::record::Record;
@@ -77,7 +78,7 @@ impl Engine {
                     record.state.restarting
                 });
                 self.inner.save_soon(container);
-                lock(&container.waiting_clients).clear();
+                container.waiting_clients.lock().clear();
                 container.phase.send_modify(|phase| {
                     phase.running = restarting;
                     phase.exit_code = exit_code;
@@ -237,7 +238,7 @@ impl Engine {
     }
 
     fn serve_waiting_clients(&self, container: &Container, process: &Process) -> Result<()> {
-        let clients = std::mem::take(&mut *lock(&container.waiting_clients));
+        let clients = std::mem::take(&mut *container.waiting_clients.lock());
         for client in clients {
             process.keep_open(client.output.clone());
             Connection::open(&self.inner.bundle(&container.id))?.serve(client);
@@ -250,7 +251,7 @@ impl Engine {
         container.change(|record| record_start(record, process.pid, started_at));
         container.awaits_first_start.store(false, Ordering::SeqCst);
         let process = Arc::new(process);
-        *lock(&container.process) = Some(process.clone());
+        *container.process.lock() = Some(process.clone());
         // These clients attached during `runc start`. They get the output from now on, unless the
         // container has exited already.
         if let Err(error) = self.serve_waiting_clients(container, &process) {

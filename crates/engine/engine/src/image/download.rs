@@ -11,17 +11,18 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use engine_types::{Error, Result};
+use parking_lot::Mutex;
 use registry::{Descriptor, Repository};
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
 use super::store::Images;
-use crate::error::{Doing, blocking, lock};
+use crate::error::{Doing, blocking};
 use crate::files::directory::ids_in;
 use crate::image::report::Report;
 
@@ -62,7 +63,7 @@ impl Downloads {
 
     /// Removes what interrupted pulls have left longer ago than `age`.
     pub fn remove_old(&self, age: Duration) {
-        let busy = lock(&self.blobs).clone();
+        let busy = self.blobs.lock().clone();
         for name in ids_in(&self.dir) {
             let digest = format!("sha256:{name}");
             let path = self.dir.join(name);
@@ -139,7 +140,7 @@ impl Downloads {
     }
 
     pub fn lock_of(&self, digest: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut blobs = lock(&self.blobs);
+        let mut blobs = self.blobs.lock();
         blobs.retain(|_, lock| lock.strong_count() > 0);
         let known = blobs.get(digest).and_then(Weak::upgrade);
         known.unwrap_or_else(|| {

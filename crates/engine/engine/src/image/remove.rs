@@ -10,7 +10,6 @@ use image_name::{Reference, repository};
 
 use super::store::Images;
 use crate::database::{IMAGES, REFERENCES, Write};
-use crate::error::lock;
 use crate::model::image::Image;
 
 /// A container that was created from an image.
@@ -86,7 +85,7 @@ impl Images {
             value: None,
         };
         let saved = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let mut writes: Vec<Write> =
                 names.iter().map(|name| delete(REFERENCES, name)).collect();
             for name in names {
@@ -100,7 +99,7 @@ impl Images {
         };
         saved.await.inspect_err(|_| {
             // The file still has the image, so its layers must not be swept.
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let id = &image.id;
             if whole {
                 state.images.entry(id.clone()).or_insert(image.clone());

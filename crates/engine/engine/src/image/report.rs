@@ -1,14 +1,13 @@
 //! Progress messages of pulls and pushes, which the client draws as one line for each layer.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use engine_types::{Result, id};
+use parking_lot::Mutex;
 use retry::Backoff;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
-
-use crate::error::lock;
 
 /// At most one progress bar in this time.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -60,7 +59,7 @@ impl Report {
 
     /// Draws a progress bar. It is left out if the client is slow, or if there was one just before.
     pub fn progress(&self, status: &'static str, current: u64, total: u64) {
-        let mut last = lock(&self.last);
+        let mut last = self.last.lock();
         if last.is_some_and(|(same, at)| same == status && at.elapsed() < INTERVAL) {
             return;
         }

@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use engine_types::id::{is_hex, is_id};
 use engine_types::{Error, Result, Time};
 use image_name::{Reference, repository};
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use super::layers::Layers;
 use crate::database::{IMAGES, REFERENCES, Records, Write};
-use crate::error::{Doing, lock};
+use crate::error::Doing;
 use crate::model::image::{Image, ImageFile};
 
 #[derive(Default)]
@@ -67,12 +68,12 @@ impl Images {
     }
 
     pub fn count(&self) -> usize {
-        lock(&self.state).images.len()
+        self.state.lock().images.len()
     }
 
     /// Finds an image by name, id (with or without `sha256:`) or unique prefix of its id.
     pub fn find(&self, name: &str) -> Result<Arc<Image>> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let hex = name.strip_prefix("sha256:").unwrap_or(name);
         if is_id(hex) || (name != hex && is_hex(hex)) {
             return state.by_prefix(hex).ok_or_else(|| no_such_image(name));
@@ -114,7 +115,7 @@ impl Images {
 
     /// All tags of a repository, as `repository:tag`.
     pub fn tags_of(&self, wanted: &str) -> Vec<String> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let tags = state.references.keys().filter(|name| !name.contains('@'));
         let tags = tags.filter(|name| repository(name) == wanted);
         tags.cloned().collect()
@@ -122,20 +123,20 @@ impl Images {
 
     /// Whether an image has come from this repository of a registry, or has gone to it.
     pub fn has_digests_of(&self, repository: &str) -> bool {
-        let (state, prefix) = (lock(&self.state), format!("{repository}@"));
+        let (state, prefix) = (self.state.lock(), format!("{repository}@"));
         let next = state.references.range(prefix.clone()..).next();
         next.is_some_and(|(name, _)| name.starts_with(&prefix))
     }
 
     fn names(&self, id: &str, digests: bool) -> Vec<String> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let names = state.references.iter().filter(|(_, target)| *target == id);
         let names = names.map(|(name, _)| name.clone());
         names.filter(|name| name.contains('@') == digests).collect()
     }
 
     pub fn all(&self) -> Vec<Arc<Image>> {
-        lock(&self.state).images.values().cloned().collect()
+        self.state.lock().images.values().cloned().collect()
     }
 
     /// Stores an image, whose layers must be stored already. Returns its id.
@@ -147,7 +148,7 @@ impl Images {
             tagged: Time::default(),
         };
         let saved = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             if state.images.contains_key(&id) {
                 return Ok(id);
             }
@@ -157,7 +158,7 @@ impl Images {
         };
         let saved = saved.await;
         if saved.is_err() {
-            lock(&self.state).images.remove(&id);
+            self.state.lock().images.remove(&id);
         }
         saved.map(|()| id)
     }
@@ -181,7 +182,7 @@ impl Images {
     pub async fn name(&self, id: &str, reference: &Reference) -> Result<String> {
         let name = reference.name();
         let (saved, before) = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let image = state.images.get(id).ok_or_else(|| no_such_image(id))?;
             let image = Image {
                 tagged: Time::now(),
@@ -200,7 +201,7 @@ impl Images {
             (saved, before)
         };
         if let Err(error) = saved.await {
-            let references = &mut lock(&self.state).references;
+            let references = &mut self.state.lock().references;
             match before {
                 Some(before) => references.insert(name, before),
                 None => references.remove(&name),
@@ -212,7 +213,7 @@ impl Images {
 
     /// Id of the image that a committed one was made from. Empty if it is gone.
     pub fn parent(&self, file: &ImageFile) -> String {
-        let parent = lock(&self.state).images.get(&file.parent).cloned();
+        let parent = self.state.lock().images.get(&file.parent).cloned();
         parent.map(|image| image.id.clone()).unwrap_or_default()
     }
 
@@ -224,7 +225,8 @@ impl Images {
 
     /// Whether an image has a tag or a digest.
     pub fn is_named(&self, id: &str) -> bool {
-        lock(&self.state)
+        self.state
+            .lock()
             .references
             .values()
             .any(|named| named == id)
@@ -232,7 +234,7 @@ impl Images {
 
     /// Diff ids of the layers of all images, including removed ones that are still pinned.
     pub fn layers_in_use(&self) -> Result<BTreeSet<String>> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let images = Vec::from_iter(state.images.values().chain(&state.pinned).cloned());
         drop(state);
         let mut layers = BTreeSet::new();

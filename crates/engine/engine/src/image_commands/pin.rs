@@ -5,7 +5,6 @@ use std::sync::Arc;
 use engine_types::Result;
 
 use crate::engine::Engine;
-use crate::error::lock;
 use crate::image::store::no_such_image;
 use crate::model::image::Image;
 
@@ -19,7 +18,7 @@ pub(crate) struct PinnedLayers {
 impl PinnedLayers {
     /// Fails if one of the images has been removed since it was looked up.
     pub fn new(engine: &Engine, images: Vec<Arc<Image>>) -> Result<Self> {
-        let mut state = lock(&engine.inner.images.state);
+        let mut state = engine.inner.images.state.lock();
         if let Some(gone) = images.iter().find(|i| !state.images.contains_key(&i.id)) {
             return Err(no_such_image(&gone.id));
         }
@@ -33,7 +32,7 @@ impl PinnedLayers {
 
 impl Drop for PinnedLayers {
     fn drop(&mut self) {
-        let mut state = lock(&self.engine.inner.images.state);
+        let mut state = self.engine.inner.images.state.lock();
         let mut needs_sweep = false;
         for image in &self.images {
             if let Some(index) = state.pinned.iter().position(|i| i.id == image.id) {

@@ -3,16 +3,17 @@
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use engine_types::{Error, Result};
+use parking_lot::Mutex;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{OnceCell, watch};
 
-use crate::error::{Doing, lock};
+use crate::error::Doing;
 
 /// Pause between two reports, so that a container that writes all the time does not keep the daemon busy.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -45,7 +46,7 @@ impl Watches {
         };
         let inotify = self.0.get_or_try_init(start).await?;
         let flags = WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::MOVED_TO;
-        let mut folders = lock(&inotify.folders);
+        let mut folders = inotify.folders.lock();
         // The kernel does not report the end of a cgroup's file.
         for (unused, _) in folders.extract_if(|_, folder| folder.receiver_count() == 0) {
             let _ = inotify::remove_watch(&inotify.fd, unused);
@@ -84,7 +85,7 @@ async fn report(inotify: Arc<Inotify>) {
 
 impl Inotify {
     fn notify(&self, changed: Vec<(i32, ReadFlags)>) {
-        let mut folders = lock(&self.folders);
+        let mut folders = self.folders.lock();
         for (descriptor, event) in changed {
             if event.contains(ReadFlags::QUEUE_OVERFLOW) {
                 folders

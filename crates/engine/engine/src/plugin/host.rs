@@ -1,12 +1,13 @@
 //! Keeps the enabled plugins running, and tells their callers where they are.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use engine_types::id::is_hex;
 use engine_types::plugin::Plugin;
 use engine_types::{Error, Result};
+use parking_lot::Mutex;
 use plugin_client::{Files, Kind, Managed, Plugins, State};
 use retry::Backoff;
 use tokio::sync::oneshot;
@@ -15,7 +16,7 @@ use tokio::task::JoinHandle;
 use super::process::{self, Process, clean_up};
 use super::store::{PluginFolder, PluginRecord};
 use crate::config::Config;
-use crate::error::{blocking, lock};
+use crate::error::blocking;
 use crate::runtime::oci::Runtimes;
 
 /// Pauses before a plugin that has ended starts again.
@@ -49,12 +50,12 @@ pub(crate) struct Supervisor {
 
 impl Installed {
     pub fn record(&self) -> PluginRecord {
-        lock(&self.record).clone()
+        self.record.lock().clone()
     }
 
     /// Replaces the record in memory, once it is on the disk.
     pub fn replace(&self, record: PluginRecord) {
-        *lock(&self.record) = record;
+        *self.record.lock() = record;
     }
 
     pub async fn save(&self, record: PluginRecord) -> Result<()> {
@@ -96,24 +97,24 @@ impl PluginHost {
             record: Mutex::new(record),
             lifecycle: tokio::sync::Mutex::default(),
         });
-        lock(&self.all).insert(id, installed.clone());
+        self.all.lock().insert(id, installed.clone());
         installed
     }
 
     pub(crate) fn forget(&self, id: &str) {
-        lock(&self.all).remove(id);
+        self.all.lock().remove(id);
         self.clients.set_managed(id, None);
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Installed>> {
-        lock(&self.all).values().cloned().collect()
+        self.all.lock().values().cloned().collect()
     }
 
     /// Finds a plugin by its name, its id or the beginning of its id.
     pub(crate) fn find(&self, name: &str) -> Result<Arc<Installed>> {
         let id = self.clients.managed(name).map(|plugin| plugin.id);
         let id = id.as_deref().unwrap_or(name);
-        let all = lock(&self.all);
+        let all = self.all.lock();
         let mut found = all
             .iter()
             .filter(|(other, _)| is_hex(id) && other.starts_with(id));

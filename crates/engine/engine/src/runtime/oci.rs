@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use engine_types::{Error, Result};
+use parking_lot::Mutex;
 use serde_json::Value;
 use subprocess::Call;
 use tokio::process::Command;
@@ -16,7 +16,7 @@ use tokio::process::Command;
 use super::programs::find_program;
 use super::{cgroup, plain_runc};
 use crate::config::Config;
-use crate::error::{Doing, blocking, lock};
+use crate::error::{Doing, blocking};
 use crate::files::directory::remove_dir;
 use crate::user_namespace::in_user_namespace;
 
@@ -69,7 +69,7 @@ impl Runtimes {
 
     pub fn reload(&self, config: Config) {
         self.config.store(config.into());
-        lock(&self.answers).clear();
+        self.answers.lock().clear();
     }
 
     /// Asks a runtime about itself, until it has answered. The answer is empty if it does not know the argument.
@@ -78,13 +78,13 @@ impl Runtimes {
             return String::new();
         };
         let question = (program, argument);
-        if let Some(known) = lock(&self.answers).get(&question) {
+        if let Some(known) = self.answers.lock().get(&question) {
             return known.clone();
         }
         let Ok(answer) = self.run(runtime, &[argument]).await else {
             return String::new();
         };
-        lock(&self.answers).insert(question, answer.clone());
+        self.answers.lock().insert(question, answer.clone());
         answer
     }
 
@@ -148,7 +148,7 @@ impl Runtimes {
         let Some(program) = self.binary(name).ok().and_then(Program::at) else {
             return false;
         };
-        if let Some(known) = lock(&self.plain).get(&program) {
+        if let Some(known) = self.plain.lock().get(&program) {
             return *known;
         }
         let path = program.path.clone();
@@ -156,7 +156,7 @@ impl Runtimes {
         let Ok(is_plain) = read.await else {
             return false;
         };
-        lock(&self.plain).insert(program, is_plain);
+        self.plain.lock().insert(program, is_plain);
         is_plain
     }
 

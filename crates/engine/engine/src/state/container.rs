@@ -1,13 +1,14 @@
 //! One container while the daemon runs.
 
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use engine_types::{Error, Result};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::error::{Doing, lock};
+use crate::error::Doing;
 use crate::files::root::Root;
 use crate::model::record::Record;
 use crate::runtime::process::has_ended;
@@ -69,7 +70,7 @@ impl Process {
 
     /// Keeps a client's stream open until the exit is recorded.
     pub fn keep_open(&self, output: Output) {
-        let mut outputs = lock(&self.outputs);
+        let mut outputs = self.outputs.lock();
         outputs.retain(|other| !other.is_closed());
         outputs.push(output);
     }
@@ -98,17 +99,17 @@ impl Container {
 
     /// Reads from the record without copying it.
     pub fn with<T>(&self, read: impl FnOnce(&Record) -> T) -> T {
-        read(&lock(&self.record))
+        read(&self.record.lock())
     }
 
     /// A copy of the record.
     pub fn record(&self) -> Record {
-        lock(&self.record).clone()
+        self.record.lock().clone()
     }
 
     /// Changes the record in memory only. [`Inner::save`](crate::engine::Inner::save) writes it to disk.
     pub fn change<T>(&self, change: impl FnOnce(&mut Record) -> T) -> T {
-        change(&mut lock(&self.record))
+        change(&mut self.record.lock())
     }
 
     /// Whether its restart policy is about to start it.
@@ -121,7 +122,7 @@ impl Container {
     }
 
     pub fn process(&self) -> Option<Arc<Process>> {
-        lock(&self.process).clone()
+        self.process.lock().clone()
     }
 
     /// The process, or Docker's error when there is none.

@@ -1,13 +1,13 @@
 //! Finds containers by id, name or link.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use engine_types::id::is_hex;
 use engine_types::{Error, Result};
+use parking_lot::Mutex;
 
 use super::container::Container;
-use crate::error::lock;
 use crate::model::legacy_link;
 use crate::model::record::Record;
 
@@ -26,12 +26,12 @@ struct Index {
 
 impl Containers {
     pub fn all(&self) -> Vec<Arc<Container>> {
-        lock(&self.index).containers.values().cloned().collect()
+        self.index.lock().containers.values().cloned().collect()
     }
 
     /// Finds a container by id, name, link (`parent/alias`) or unique prefix of its id, in this order.
     pub fn find(&self, name: &str) -> Result<Arc<Container>> {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         if let Some(container) = index.containers.get(name) {
             return Ok(container.clone());
         }
@@ -67,7 +67,7 @@ impl Containers {
 
     /// Reserves a name for the container `id`.
     pub fn reserve(&self, name: &str, id: &str) -> Result<()> {
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         match index.names.get(name) {
             Some(owner) if owner != id => Err(Error::conflict(format!(
                 "Conflict. The container name {:?} is already in use by container {owner:?}. You have to remove (or \
@@ -82,23 +82,23 @@ impl Containers {
     }
 
     pub fn release(&self, name: &str) {
-        lock(&self.index).names.remove(name);
+        self.index.lock().names.remove(name);
     }
 
     pub fn insert(&self, container: Arc<Container>) {
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         index.names.insert(container.name(), container.id.clone());
         index.containers.insert(container.id.clone(), container);
     }
 
     pub fn forget(&self, container: &Container) {
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         index.containers.remove(&container.id);
         index.names.remove(&container.name());
     }
 
     pub fn knows(&self, id: &str) -> bool {
-        lock(&self.index).containers.contains_key(id)
+        self.index.lock().containers.contains_key(id)
     }
 
     /// The containers that `record` links to on the default bridge, each with its alias. Removed ones are left out.

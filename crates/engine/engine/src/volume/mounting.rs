@@ -12,7 +12,7 @@ use retry::Backoff;
 use super::device;
 use super::path_locks::PathLock;
 use super::store::{LOCAL, Volumes};
-use crate::error::{Doing, lock};
+use crate::error::Doing;
 use crate::model::mount::ContainerMount;
 
 const UNMOUNT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
@@ -22,7 +22,7 @@ impl Volumes {
     /// Notes that a container needs its volumes, until [`Self::unmount`]. They are neither removed nor unmounted meanwhile.
     /// `mounted`: plugins have mounted theirs for this container.
     pub fn reserve(&self, user: &str, mounts: &[ContainerMount], mounted: bool) {
-        let mut users = lock(&self.users);
+        let mut users = self.users.lock();
         for name in volumes(mounts).into_keys() {
             let users = users.entry(name).or_default();
             *users.entry(user.to_owned()).or_default() |= mounted;
@@ -30,7 +30,7 @@ impl Volumes {
     }
 
     pub fn users(&self, name: &str) -> BTreeSet<String> {
-        let users = lock(&self.users);
+        let users = self.users.lock();
         users
             .get(name)
             .into_iter()
@@ -82,7 +82,8 @@ impl Volumes {
         let plugin = self.plugins.volume_driver(driver).await?;
         self.send_owed_unmounts(&plugin, name).await?;
         let answer = plugin.mount(name, user).await?;
-        lock(&self.users)
+        self.users
+            .lock()
             .entry(name.to_owned())
             .or_default()
             .insert(user.to_owned(), true);
@@ -112,13 +113,13 @@ impl Volumes {
 
     /// Call this before a mount or a removal, which the plugin may otherwise refuse.
     pub(super) async fn send_owed_unmounts(&self, plugin: &VolumeDriver, name: &str) -> Result<()> {
-        let owed = lock(&self.owed_unmounts).clone();
+        let owed = self.owed_unmounts.lock().clone();
         for key in owed.iter().filter(|key| key.ends_with(name)) {
             let _turn = self.mounting.lock(key).await;
-            let is_owed = lock(&self.owed_unmounts).contains(key);
+            let is_owed = self.owed_unmounts.lock().contains(key);
             if is_owed && let Some(user) = key.parent().and_then(Path::to_str) {
                 plugin.unmount(name, user).await?;
-                lock(&self.owed_unmounts).remove(key);
+                self.owed_unmounts.lock().remove(key);
             }
         }
         Ok(())
@@ -128,7 +129,7 @@ impl Volumes {
     async fn unmount_in_plugin(&self, user: &str, name: &str, driver: &str) {
         let key = Path::new(user).join(name);
         let mut turn = self.mounting.lock(&key).await;
-        lock(&self.owed_unmounts).insert(key.clone());
+        self.owed_unmounts.lock().insert(key.clone());
         let plugins = self.plugins.clone();
         let mounting = self.mounting.clone();
         let owed = self.owed_unmounts.clone();
@@ -137,7 +138,7 @@ impl Volumes {
         boxed::spawn(async move {
             let mut backoff = UNMOUNT_BACKOFF;
             for _ in 0..UNMOUNT_ATTEMPTS {
-                if !lock(&owed).contains(&key) {
+                if !owed.lock().contains(&key) {
                     return;
                 }
                 let call = async {
@@ -153,7 +154,7 @@ impl Volumes {
                 tokio::time::sleep(backoff.pause()).await;
                 turn = mounting.lock(&key).await;
             }
-            lock(&owed).remove(&key);
+            owed.lock().remove(&key);
         });
         if !self.is_recovering.load(Ordering::Relaxed) {
             self.mounting.lock(&first_attempt).await;
@@ -222,7 +223,7 @@ impl Volumes {
 
     /// Ends all reservations that the creation of a container has left.
     pub async fn release(&self, user: &str) {
-        let mut reserved = lock(&self.users).clone();
+        let mut reserved = self.users.lock().clone();
         reserved.retain(|_, users| users.contains_key(user));
         for name in reserved.keys() {
             let driver = self.driver(name).ok().flatten().unwrap_or_default();
@@ -234,7 +235,7 @@ impl Volumes {
 
     async fn unmount_one(&self, user: &str, name: &str, driver: &str) -> Result<()> {
         let (mounted, is_last) = {
-            let mut all = lock(&self.users);
+            let mut all = self.users.lock();
             let users = all.entry(name.to_owned()).or_default();
             let mounted = users.remove(user) == Some(true);
             let is_last = users.is_empty();
@@ -257,7 +258,7 @@ impl Volumes {
         let (users, name, target) = (self.users.clone(), name.to_owned(), data.clone());
         let unmounted = self.mounting.run(&data, move || {
             // Another container may have started since.
-            let needed = lock(&users).contains_key(&name);
+            let needed = users.lock().contains_key(&name);
             (!needed).then(|| device::unmount(&target)).transpose()
         });
         unmounted.await.map(drop)

@@ -5,14 +5,15 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use engine_types::{Error, Result};
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
-use crate::error::{Doing, lock};
+use crate::error::Doing;
 
 /// How long to wait for a server, and for other users of the same path.
 const TIME_LIMIT: Duration = Duration::from_secs(30);
@@ -29,7 +30,7 @@ impl PathLocks {
     /// Waits until nobody else has the lock, however long that takes.
     pub async fn lock(&self, path: &Path) -> PathLock {
         let mutex = {
-            let mut locks = lock(&self.0);
+            let mut locks = self.0.lock();
             locks.retain(|_, mutex| Arc::strong_count(mutex) > 1);
             locks.entry(path.to_owned()).or_default().clone()
         };

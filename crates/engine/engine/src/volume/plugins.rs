@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use plugin_client::{PluginVolume, VolumeDriver};
 
 use super::store::Volumes;
-use crate::error::{lock, wait};
+use crate::error::wait;
 
 impl Volumes {
     pub(super) fn plugin(&self, name: &str) -> Result<VolumeDriver> {
@@ -57,7 +57,7 @@ impl Volumes {
                 }
             }
         }
-        let listed = lock(&self.listed);
+        let listed = self.listed.lock();
         let mut silent = listed
             .iter()
             .filter(|(plugin, _)| !lacking.contains(plugin));
@@ -67,14 +67,14 @@ impl Volumes {
 
     /// Takes a volume off the plugins' last lists.
     pub(crate) fn forget_listed(&self, name: &str) {
-        for names in lock(&self.listed).values_mut() {
+        for names in self.listed.lock().values_mut() {
             names.remove(name);
         }
     }
 
     /// Forgets the last list of a plugin that was removed.
     pub fn forget_plugin(&self, plugin: &str) {
-        lock(&self.listed).remove(plugin);
+        self.listed.lock().remove(plugin);
     }
 
     pub(super) fn get_from_plugin(&self, name: &str, driver: &str) -> Result<Volume> {
@@ -101,7 +101,7 @@ impl Volumes {
             match listed {
                 Ok((volumes, scope)) => {
                     let names = volumes.iter().map(|volume| volume.name.clone());
-                    lock(&self.listed).insert(name.clone(), names.collect());
+                    self.listed.lock().insert(name.clone(), names.collect());
                     let volumes = volumes.into_iter();
                     all.extend(volumes.filter_map(|v| self.describe(&name, v, scope.clone()).ok()));
                 }

@@ -12,16 +12,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 
 use engine_types::volume::{CreateRequest, Volume};
 use engine_types::{Error, Result, Time};
+use parking_lot::Mutex;
 use plugin_client::Plugins;
 
 use super::device::{self, DeviceOptions};
 use super::path_locks::{PathLock, PathLocks};
-use crate::error::{Doing, lock, wait};
+use crate::error::{Doing, wait};
 use crate::events::Events;
 use crate::files::directory::set_mode;
 use crate::names;
@@ -105,7 +106,7 @@ impl Volumes {
             ))
         })?;
         if let Some(user) = user {
-            let mut users = lock(&self.users);
+            let mut users = self.users.lock();
             users
                 .entry(name.clone())
                 .or_default()

@@ -1,10 +1,8 @@
 //! The agent as shared between the runner's tasks and the user's handles.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Instant,
-};
+use std::time::Instant;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::agent::Agent;
@@ -24,7 +22,7 @@ impl Shared {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Agent> {
-        self.agent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.agent.lock()
     }
 
     /// Calls the agent and wakes the runner.

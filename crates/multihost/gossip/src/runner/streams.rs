@@ -4,11 +4,12 @@ use std::{
     collections::BTreeMap,
     io,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use admission::{Limit, Strangers};
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -60,10 +61,7 @@ impl LargeFrames {
 
     async fn acquire(&self, from: IpAddr) -> io::Result<LargeFramePermit> {
         let own = {
-            let mut known = self
-                .by_address
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut known = self.by_address.lock();
             known.retain(|_, semaphore| semaphore.strong_count() > 0);
             let own = known.get(&from).and_then(Weak::upgrade);
             let own = own.unwrap_or_else(|| Arc::new(Semaphore::new(1)));

@@ -4,11 +4,12 @@ mod nodes;
 mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use zookeeper_client::{AddWatchMode, Client, Error as ZkError, EventType, SessionId, Stat};
 
@@ -60,7 +61,7 @@ impl ZooKeeper {
     }
 
     fn session_of(&self, lease: &Lease) -> Option<Arc<Client>> {
-        let leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
+        let leases = self.leases.lock();
         leases.get(lease.id())?.upgrade()
     }
 
@@ -233,7 +234,7 @@ impl Store for ZooKeeper {
             .with_detached();
         let session = Arc::new(connect(&self.servers, connector).await?);
         let id = session.session_id().to_string();
-        let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leases = self.leases.lock();
         leases.retain(|_, session| session.strong_count() > 0);
         leases.insert(id.clone(), Arc::downgrade(&session));
         let granted = session.session_timeout();

@@ -11,7 +11,7 @@ use super::create_network::{create_at_plugin, create_local};
 use super::remove_network::remove_local;
 use crate::context::Context;
 use crate::control_plane::{ControlPlane, SharedNetwork};
-use crate::locks::{NetworkHold, lock};
+use crate::locks::NetworkHold;
 use crate::model::{Network, Scope};
 use crate::network::settings::add_defaults;
 use crate::network::shared::{managed_network, per_node_options};
@@ -21,7 +21,7 @@ use crate::state::State;
 impl Controller {
     /// Sets the control plane for networks of this scope; `None` removes it.
     pub fn set_control_plane(&self, scope: Scope, plane: Option<Arc<dyn ControlPlane>>) {
-        let mut planes = lock(&self.0.control_planes);
+        let mut planes = self.0.control_planes.lock();
         match plane {
             Some(plane) => planes.insert(scope, plane),
             None => planes.remove(&scope),

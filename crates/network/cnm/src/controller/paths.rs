@@ -12,7 +12,6 @@ use path_probe::{Ingress, InnerPath, PathChange, Tunnels};
 use super::Controller;
 use super::tunnels::change_tunnels;
 use crate::driver::EncryptingDevices;
-use crate::locks::lock;
 use crate::model::Network;
 use crate::state::State;
 
@@ -95,7 +94,7 @@ impl Tunnels for Controller {
             .iter()
             .cloned()
             .zip(traffic.sent_packets.iter().copied());
-        let former = std::mem::replace(&mut *lock(&self.0.sent_packets), counted.collect());
+        let former = std::mem::replace(&mut *self.0.sent_packets.lock(), counted.collect());
         let state = self.0.state();
         for ((network, device), sent) in networks.iter().zip(&devices).zip(traffic.sent_packets) {
             if sent != former.get(device).copied().unwrap_or_default() {

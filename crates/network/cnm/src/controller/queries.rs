@@ -6,7 +6,6 @@ use engine_types::network::{EndpointSettings, Inspect, SubnetStatus};
 use engine_types::{Filters, Result};
 
 use super::Controller;
-use crate::locks::lock;
 use crate::model::Scope;
 use crate::network::{filter, inspect};
 use crate::sandbox;
@@ -89,7 +88,7 @@ impl Controller {
 
     /// Notes why the networks of a flag do not work yet, or with `None` that they do.
     pub fn set_waiting(&self, flag: &'static str, reason: Option<String>) {
-        let mut waiting = lock(&self.0.waiting);
+        let mut waiting = self.0.waiting.lock();
         match reason {
             Some(reason) => waiting.insert(flag, reason),
             None => waiting.remove(flag),
@@ -99,7 +98,7 @@ impl Controller {
     /// The warnings of `docker info` about what the daemon waits for.
     pub fn waiting(&self) -> Vec<String> {
         let warning = |(flag, reason)| format!("WARNING: {flag} is waiting: {reason}");
-        lock(&self.0.waiting).iter().map(warning).collect()
+        self.0.waiting.lock().iter().map(warning).collect()
     }
 
     /// Notes the ids of the endpoints whose address another host has taken.
@@ -129,6 +128,6 @@ impl Controller {
 
     /// Says where IPv6 clients may get past the host's firewall.
     pub fn firewall_warnings(&self) -> Vec<String> {
-        lock(&self.0.relay_filter).warnings.clone()
+        self.0.relay_filter.lock().warnings.clone()
     }
 }

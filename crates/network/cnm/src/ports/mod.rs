@@ -14,11 +14,12 @@ mod sockets;
 mod table;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use engine_types::{Error, Result};
 use netstate::{KernelNetwork, Ns};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::driver::Firewall;
 use crate::model::{Mapping, Publish};
@@ -62,7 +63,7 @@ impl Ports {
 
     /// The guard must not be held across an await.
     fn table(&self) -> MutexGuard<'_, PortTable> {
-        self.table.lock().unwrap_or_else(|e| e.into_inner())
+        self.table.lock()
     }
 
     /// Returns the mappings for `ports`: those of `current` that still fit, and new ones, whose host ports are reserved. On failure

@@ -12,7 +12,6 @@ use netstate::{ConntrackLookup, ForwardFilters, Ns, RELAY_PROBES};
 
 use crate::context::Context;
 use crate::desired::{Rows, difference};
-use crate::locks::lock;
 use crate::ports::has_ipv6;
 use crate::state::State;
 use crate::userland_proxy::{PortRelay, RelayFilter, RelayedPort};
@@ -58,7 +57,7 @@ async fn update_filter<'a>(
     let mut errors = Vec::new();
     let mut wanted = Rows::new();
     let mut filtered = PortsByOwner::new();
-    let has_had_ipv6_rules = seen.filters_ipv6 || lock(&context.relay_filter).has_had_ipv6_rules;
+    let has_had_ipv6_rules = seen.filters_ipv6 || context.relay_filter.lock().has_had_ipv6_rules;
     if !ports.is_empty()
         && (has_had_ipv6_rules || !seen.lacking_ipv6.is_empty())
         && context.run_in(&Ns::Host, has_ipv6).await.unwrap_or(true)
@@ -86,7 +85,7 @@ async fn update_filter<'a>(
             )
         }));
     }
-    let mut applied = std::mem::take(&mut lock(&context.relay_filter).rows);
+    let mut applied = std::mem::take(&mut context.relay_filter.lock().rows);
     for (owner, rows) in difference(applied.clone(), wanted) {
         match context.set_rows(vec![(owner.clone(), rows.clone())]).await {
             Ok(()) if rows.is_empty() => drop(applied.remove(&owner)),
@@ -102,7 +101,7 @@ async fn update_filter<'a>(
             "{PREFIX} of published ports do not pass the firewall's forward rules: {error}. Restrict them with input rules."
         )
     }));
-    let mut filter = lock(&context.relay_filter);
+    let mut filter = context.relay_filter.lock();
     for new in warnings.iter().filter(|w| !filter.warnings.contains(w)) {
         tracing::warn!("{}", new.trim_start_matches("WARNING: "));
     }
@@ -181,12 +180,12 @@ pub(crate) async fn follow_forward_filters(context: Weak<Context>) {
             && let Ok(present) = context.kernel.forward_filters().await
         {
             let is_due = {
-                let filter = lock(&context.relay_filter);
+                let filter = context.relay_filter.lock();
                 present != filter.seen || (filter.has_failed && round == 0)
             };
             if is_due && let Err(error) = filter_and_serve(&context, relay.as_ref(), served).await {
                 tracing::warn!(%error, "the port proxy may admit IPv6 clients while the firewall reloads");
-                lock(&context.relay_filter).has_failed = true;
+                context.relay_filter.lock().has_failed = true;
             }
         }
     }

@@ -106,7 +106,7 @@ async fn run_client(world: &World, client: u8, script: &Script) -> Option<String
 /// Networks, sandboxes, and the owners of the kernel's rows.
 fn snapshot(world: &World) -> (Vec<Network>, Vec<Sandbox>, BTreeSet<String>) {
     let state = world.controller.0.state();
-    let owners = world.kernel.owners.lock().unwrap();
+    let owners = world.kernel.owners.lock();
     (
         state.all_networks().cloned().collect(),
         state.sandboxes.values().cloned().collect(),
@@ -119,7 +119,7 @@ async fn run_history(scripts: &[Script; 3], latencies: &[u64]) {
     for action in [Action::Create(0), Action::Run(0), Action::Run(1)] {
         carry_out(&world, action).await.unwrap();
     }
-    *world.kernel.latencies.lock().unwrap() = latencies.iter().copied().collect();
+    *world.kernel.latencies.lock() = latencies.iter().copied().collect();
     let client = |n: u8| run_client(&world, n, &scripts[usize::from(n)]);
     let clients = async { tokio::join!(client(0), client(1), client(2)) };
     let tasks = timeout(Duration::from_secs(60), clients).await;

@@ -102,7 +102,7 @@ async fn start_task(world: &World, n: u16, service: ServiceBinding, labels: Labe
 }
 
 fn applied(world: &World) -> Rows {
-    let mut rows = world.kernel.owners.lock().unwrap().clone();
+    let mut rows = world.kernel.owners.lock().clone();
     rows.retain(|owner, _| owner.starts_with("guard/"));
     rows
 }

@@ -18,14 +18,15 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use engine_types::network::{CreateOptions, IPAM, IPAMConfig};
 use engine_types::{Error, ErrorKind, Result};
 use ipnet::IpNet;
 use netstate::{KernelNetwork, Ns, OwnerRows, Row};
+use parking_lot::Mutex;
 use peers::RemoteEndpoint;
 use tokio::sync::mpsc;
 
@@ -75,7 +76,7 @@ impl KernelNetwork for FakeKernel {
     async fn set_many(&self, owners: Vec<OwnerRows>) -> Result<(), netstate::Error> {
         tokio::task::yield_now().await;
         let latency = {
-            let mut latencies = self.latencies.lock().unwrap();
+            let mut latencies = self.latencies.lock();
             let next = latencies.pop_front();
             latencies.extend(next);
             next
@@ -85,7 +86,7 @@ impl KernelNetwork for FakeKernel {
         }
         self.step().await;
         self.batches.fetch_add(1, Ordering::SeqCst);
-        let refused = *self.refuses.lock().unwrap();
+        let refused = *self.refuses.lock();
         if refused.is_some_and(|text| format!("{owners:?}").contains(text)) {
             return Err(netstate::Error("the kernel said no".into()));
         }
@@ -97,9 +98,9 @@ impl KernelNetwork for FakeKernel {
             }
         }
         {
-            let mut all = self.owners.lock().unwrap();
+            let mut all = self.owners.lock();
             for (owner, rows) in owners {
-                self.sent.lock().unwrap().push(owner.clone());
+                self.sent.lock().push(owner.clone());
                 match rows.is_empty() {
                     true => all.remove(&owner),
                     false => all.insert(owner, rows),
@@ -113,7 +114,7 @@ impl KernelNetwork for FakeKernel {
         Ok(self.has("PolicyFilter(").then_some(1))
     }
     async fn take_flows(&self) -> Result<netstate::SeenFlows, netstate::Error> {
-        Ok(std::mem::take(&mut *self.flows.lock().unwrap()))
+        Ok(std::mem::take(&mut *self.flows.lock()))
     }
     async fn remove_leftovers(&self) -> Result<usize, netstate::Error> {
         self.step().await;
@@ -131,7 +132,7 @@ impl KernelNetwork for FakeKernel {
         flows: Vec<netstate::ConntrackFilter>,
     ) -> Result<usize, netstate::Error> {
         self.step().await;
-        self.forgotten.lock().unwrap().extend(flows);
+        self.forgotten.lock().extend(flows);
         Ok(0)
     }
     async fn has_parent(
@@ -178,7 +179,7 @@ impl KernelNetwork for FakeKernel {
         netstate::Stats::default()
     }
     async fn compare(&self) -> Result<netstate::Comparison, netstate::Error> {
-        let differences = self.differences.lock().unwrap().clone();
+        let differences = self.differences.lock().clone();
         Ok(netstate::Comparison {
             differences,
             ..netstate::Comparison::default()
@@ -221,7 +222,7 @@ impl FakeKernel {
         }
     }
     pub fn rows(&self, prefix: &str) -> Vec<String> {
-        let all = self.owners.lock().unwrap();
+        let all = self.owners.lock();
         let of = all.iter().filter(|(owner, _)| owner.starts_with(prefix));
         of.flat_map(|(_, rows)| rows.iter().map(|r| format!("{r:?}")))
             .collect()

@@ -114,7 +114,7 @@ async fn hanging_resolvers_block_no_filter_and_cost_no_flow_its_name() {
         sent_bytes: 1,
         received_bytes: 1,
     };
-    world.kernel.flows.lock().unwrap().flows.push(flow);
+    world.kernel.flows.lock().flows.push(flow);
     tokio::time::sleep(Duration::from_secs(2)).await;
     let locking = tokio::time::timeout(Duration::from_secs(1), context.policies.lock_filters());
     assert!(locking.await.is_ok());

@@ -590,7 +590,7 @@ async fn connections_to_removed_addresses_and_ports_are_ended() {
     let world = World::new().await;
     let c = &world.controller;
     c.create("n", with_subnet("10.1.0.0/24")).await.unwrap();
-    let told = || std::mem::take(&mut *world.kernel.forgotten.lock().unwrap());
+    let told = || std::mem::take(&mut *world.kernel.forgotten.lock());
     let mut spec = world.spec("a");
     let ports = [("53/udp", "5353"), ("80/tcp", "8080")]
         .map(|(port, host_port)| {

@@ -26,7 +26,7 @@ impl ProxyRelay for Told {
     async fn keep(&self, sandbox: Option<PathBuf>, wanted: bool) -> Result<()> {
         let leads = self.kernel.get().is_some_and(|k| k.has("publish"));
         let call = (sandbox.is_some(), wanted, leads);
-        self.calls.lock().unwrap().push(call);
+        self.calls.lock().push(call);
         Ok(())
     }
 }
@@ -56,7 +56,7 @@ async fn the_proxy_starts_before_its_rows_and_stops_after_them() {
     };
     let own = "10.0.0.2/16".parse().unwrap();
     c.set_ingress(Some((network, vec![own]))).await.unwrap();
-    let calls = || std::mem::take(&mut *told.calls.lock().unwrap());
+    let calls = || std::mem::take(&mut *told.calls.lock());
     assert!(calls().iter().all(|(_, wanted, _)| !wanted));
 
     let record = NameRecord {

@@ -312,14 +312,7 @@ pub fn check_resources(world: &World) {
             assert!(ports.insert(mapping.clone()), "a port is published twice");
         }
     }
-    let wanted: BTreeSet<_> = world
-        .kernel
-        .owners
-        .lock()
-        .unwrap()
-        .keys()
-        .cloned()
-        .collect();
+    let wanted: BTreeSet<_> = world.kernel.owners.lock().keys().cloned().collect();
     assert_eq!(wanted, owners, "the kernel is asked for something else");
 }
 

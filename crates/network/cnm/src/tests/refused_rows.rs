@@ -24,7 +24,7 @@ async fn with_task() -> (World, String) {
 async fn refused_peer_is_tried_again() {
     let (world, _) = with_task().await;
     let (c, kernel) = (&world.controller, &world.kernel);
-    *kernel.refuses.lock().unwrap() = Some("via 192.0.2.1");
+    *kernel.refuses.lock() = Some("via 192.0.2.1");
     c.set_peer("o", "bad", peer("10.0.9.7", "192.0.2.1")).await;
     kernel.fail_in.store(1, Ordering::SeqCst);
     c.set_peer("o", "good", peer("10.0.9.8", "192.0.2.2")).await;
@@ -35,7 +35,7 @@ async fn refused_peer_is_tried_again() {
     sleep(LONG).await;
     assert!(kernel.has("via 192.0.2.2") && !kernel.has("via 192.0.2.1"));
     assert!(kernel.batches.load(Ordering::SeqCst) - before < 20);
-    *kernel.refuses.lock().unwrap() = None;
+    *kernel.refuses.lock() = None;
     sleep(LONG).await;
     assert!(kernel.has("via 192.0.2.1"));
 
@@ -55,10 +55,10 @@ async fn refused_peer_costs_no_container_its_network_in_a_restart() {
     c.set_peer("o", "bad", peer("10.0.9.7", "192.0.2.1")).await;
     c.set_peer("o", "good", peer("10.0.9.8", "192.0.2.2")).await;
     let kernel = Arc::new(FakeKernel::default());
-    *kernel.refuses.lock().unwrap() = Some("via 192.0.2.1");
+    *kernel.refuses.lock() = Some("via 192.0.2.1");
     let _world = world.restart_above(kernel.clone(), &[a]).await;
     assert!(kernel.has("net-o eth0") && kernel.has("via 192.0.2.2"));
-    *kernel.refuses.lock().unwrap() = None;
+    *kernel.refuses.lock() = None;
     sleep(LONG).await;
     assert!(kernel.has("via 192.0.2.1"));
 }
@@ -75,11 +75,11 @@ async fn refused_service_is_tried_again() {
         service: service.into(),
         ..NameRecord::default()
     };
-    *world.kernel.refuses.lock().unwrap() = Some("service net-o");
+    *world.kernel.refuses.lock() = Some("service net-o");
     world.controller.set_names("o", "db", Some(record)).await;
     sleep(LONG).await;
     assert!(!world.kernel.has("service net-o"));
-    *world.kernel.refuses.lock().unwrap() = None;
+    *world.kernel.refuses.lock() = None;
     sleep(LONG).await;
     assert!(world.kernel.has("service net-o 10.0.9.2"));
 }

@@ -61,7 +61,7 @@ async fn set(c: &Controller, n: u8, task: u8, there: bool) {
 
 /// Returns and resets the owners that were changed in the kernel, and the number of questions to drivers.
 fn cost(world: &World) -> (Vec<String>, usize) {
-    let sent = std::mem::take(&mut *world.kernel.sent.lock().unwrap());
+    let sent = std::mem::take(&mut *world.kernel.sent.lock());
     (sent, ASKED.take())
 }
 
@@ -119,14 +119,14 @@ async fn a_change_only_updates_the_rows_of_its_service() {
         set(c, 33, 9, true).await;
         assert_eq!(cost(&world), (vec![owner(32), owner(33)], 2));
         // Working out all rows again gives the same ones.
-        let before = world.kernel.owners.lock().unwrap().clone();
+        let before = world.kernel.owners.lock().clone();
         let state = || c.0.state();
         state().networks.services_mut("o").unwrap().mark_all();
         let again = ChangedServices::find(&mut state(), &["o".into()]).take_rows();
         let unused = |(owner, rows): &OwnerRows| owner == ONE && rows.is_empty();
         assert!(again.iter().all(unused), "{again:?}");
         let world = world.restart(std::slice::from_ref(&a)).await;
-        let after = world.kernel.owners.lock().unwrap().clone();
+        let after = world.kernel.owners.lock().clone();
         let same = |owner: &str| !owner.contains("sandbox") && owner != ONE;
         for (owner, rows) in before.iter().filter(|(owner, _)| same(owner)) {
             assert_eq!(after.get(owner), Some(rows), "{owner}");
@@ -159,7 +159,7 @@ async fn changes_for(pieces: &[u16], pause_ms: u64, kernel_ms: u64) -> usize {
     };
     c.connect(&a, request).await.unwrap();
     tokio::time::pause();
-    *world.kernel.latencies.lock().unwrap() = [kernel_ms].into();
+    *world.kernel.latencies.lock() = [kernel_ms].into();
     let (sender, news) = mpsc::unbounded_channel();
     let announce = |n: u16| {
         let address = IpAddr::from([10, 0, 128 + (n >> 8) as u8, n as u8]);
@@ -247,7 +247,7 @@ async fn connections_are_reset_when_both_the_peer_and_the_names_are_gone() {
             .into_iter()
             .for_each(move |one| sender.send(one).unwrap());
         c.exchange_peers(&FakeExchange(news.into())).await;
-        std::mem::take(&mut *world.kernel.forgotten.lock().unwrap())
+        std::mem::take(&mut *world.kernel.forgotten.lock())
     };
     for (first, second) in [
         (vec![no_peer()], vec![no_names()]),

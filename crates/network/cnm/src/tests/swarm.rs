@@ -470,7 +470,7 @@ async fn a_restart_restores_networks_sandboxes_and_peers() {
     let b = world.run("b", &["n"]).await.unwrap();
     c.connect(&a, task("10.0.9.3", "web")).await.unwrap();
     let without_resolver = |world: &World| {
-        let owners = world.kernel.owners.lock().unwrap().clone();
+        let owners = world.kernel.owners.lock().clone();
         // The resolver's ports differ after a restart.
         let rows = owners.into_iter().map(|(owner, mut rows)| {
             rows.retain(|r| !matches!(r, Row::NftRule(_)));

@@ -1,8 +1,10 @@
 //! Caches replies of upstreams for as long as their TTLs allow.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::upstream::Upstream;
 use crate::wire::{self, Lifetime, Query};
@@ -83,9 +85,7 @@ impl Cache {
     }
 
     fn lock(&self) -> MutexGuard<'_, Generations> {
-        self.0
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.0.lock()
     }
 }
 
@@ -132,10 +132,7 @@ pub struct Caches(Mutex<BTreeMap<Vec<Upstream>, Weak<Cache>>>);
 impl Caches {
     /// Returns the cache for these servers. It is dropped with its last user.
     pub fn get(&self, servers: &[Upstream]) -> Arc<Cache> {
-        let mut caches = self
-            .0
-            .lock()
-            .unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut caches = self.0.lock();
         if let Some(cache) = caches.get(servers).and_then(Weak::upgrade) {
             return cache;
         }

@@ -205,14 +205,13 @@ fn each_list_of_servers_has_its_own_cache() {
         caches
             .0
             .lock()
-            .unwrap()
             .values()
             .filter(|c| c.strong_count() > 0)
             .count(),
         0
     );
     caches.get(&[]);
-    assert_eq!(caches.0.lock().unwrap().len(), 1);
+    assert_eq!(caches.0.lock().len(), 1);
 }
 
 proptest! {

@@ -2,7 +2,7 @@
 //!
 //! All managers get a new key before the leader uses it. Who reads the log finds out which one is in use: it opened the newest entry.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::error::Error;
 use crate::key::{Cipher, Key};
@@ -18,7 +18,7 @@ impl Keys {
 
     /// The key in use comes first.
     fn ordered(&self) -> MutexGuard<'_, Vec<(Key, Cipher)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn in_use(&self) -> Option<Key> {

@@ -9,9 +9,10 @@ mod snapshots;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use disk::{Database, Format, Options};
+use parking_lot::RwLock;
 use raft::eraftpb::{Entry, HardState};
 use redb::ReadableTable;
 
@@ -133,11 +134,11 @@ impl Disk {
 
     /// Closes the file. All later calls fail.
     pub fn close(&self) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.write() = None;
     }
 
     fn with<T>(&self, f: impl FnOnce(&Open) -> Result<T, Error>) -> Result<T, Error> {
-        let open = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let open = self.0.read();
         f(open.as_ref().ok_or_else(closed)?)
     }
 

@@ -1,7 +1,5 @@
 //! Encrypts the file with another key.
 
-use std::sync::PoisonError;
-
 use redb::ReadableTable;
 
 use super::Disk;
@@ -13,7 +11,7 @@ impl Disk {
     /// Encrypts everything with another key, in one transaction.
     pub fn replace_key(&self, key: &Key) -> Result<(), Error> {
         let cipher = key.cipher()?;
-        let mut open = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.0.write();
         let open = open.as_mut().ok_or_else(closed)?;
         let again = |place, sealed: &[u8]| {
             let data = open.cipher.open(place, sealed);

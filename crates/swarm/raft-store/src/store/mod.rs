@@ -3,9 +3,10 @@
 mod shared_key;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use retry::Backoff;
 use swarm_wire::pb;
@@ -391,7 +392,7 @@ impl Store {
 
 impl Inner {
     fn log(&self) -> MutexGuard<'_, Option<LogRunner>> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.log.lock()
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use engine_types::Result;
+use parking_lot::Mutex;
 use swarm::anywhere::{Directory, Phase};
 use tokio::sync::Notify;
 use tunnel::Status;
@@ -31,12 +31,7 @@ struct Trouble {
 
 impl Reach {
     pub fn problem(&self) -> Option<String> {
-        self.trouble
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .as_ref()?
-            .problem
-            .clone()
+        self.trouble.lock().as_ref()?.problem.clone()
     }
 
     pub fn has_worked(&self) -> bool {
@@ -45,15 +40,12 @@ impl Reach {
 
     /// Whether the tunnel did not work at the last look, however briefly.
     pub fn is_in_doubt(&self) -> bool {
-        self.trouble
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_some()
+        self.trouble.lock().is_some()
     }
 
     pub(super) fn observe(&self, directory: &Directory, node: &str, tunnel: &Result<Status>) {
         let former = self.problem();
-        let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut trouble = self.trouble.lock();
         let since = trouble
             .as_ref()
             .map_or_else(Instant::now, |trouble| trouble.since);

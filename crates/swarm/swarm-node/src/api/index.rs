@@ -1,9 +1,9 @@
 //! Gives `placement` the managers' store, and writes its index there.
 
 use std::collections::BTreeSet;
-use std::sync::{MutexGuard, PoisonError};
 
 use engine_types::Result;
+use parking_lot::MutexGuard;
 use placement::index::{Holdings, Index};
 use placement::{Planner, Usage};
 use swarm::records;
@@ -26,10 +26,7 @@ impl Cluster {
     }
 
     pub(crate) fn outdated_in_index(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.node
-            .outdated_in_index
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.node.outdated_in_index.lock()
     }
 
     /// Stores what a node holds. It reads the record before it awaits `holdings`, and fails

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -13,6 +13,7 @@ use engine_types::{Error, ErrorKind, Result};
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::stream::{BoxStream, FuturesUnordered};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 use retry::Backoff;
 use swarm::agent;
 use swarm::ca::Identity;
@@ -111,10 +112,7 @@ impl Fetcher {
 
     /// Starts a transfer, or joins the one that is running.
     pub fn fetch(self: &Arc<Self>, id: &str) -> Arc<Transfer> {
-        let mut transfers = self
-            .transfers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut transfers = self.transfers.lock();
         transfers.retain(|_, transfer| transfer.strong_count() > 0);
         if let Some(running) = transfers.get(id).and_then(Weak::upgrade)
             && running.done.peek().is_none()

@@ -1,11 +1,12 @@
 //! The engine's images, as this node's manager serves them.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use engine::toolkit::ImageStore;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 use swarm::manager::ImageSource;
 use tonic::Status;
 
@@ -31,7 +32,7 @@ impl ServedImages {
             node_id: node_id.to_owned(),
             id: id.to_owned(),
         });
-        let mut grants = self.grants.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut grants = self.grants.lock();
         grants.retain(|grant| grant.strong_count() > 0);
         grants.push(Arc::downgrade(&grant));
         grant
@@ -60,7 +61,7 @@ impl ImageSource for ServedImages {
     }
 
     fn is_granted(&self, node_id: &str, id: &str) -> bool {
-        let grants = self.grants.lock().unwrap_or_else(PoisonError::into_inner);
+        let grants = self.grants.lock();
         let mut grants = grants.iter().filter_map(Weak::upgrade);
         grants.any(|grant| grant.node_id == node_id && grant.id == id)
     }

@@ -1,8 +1,9 @@
 //! The secrets and configs that the managers have assigned to this node. They are kept in memory only.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use swarm_wire::pb;
 use swarm_wire::pb::ResourceType;
 use swarm_wire::pb::task_spec::Runtime;
@@ -20,7 +21,7 @@ struct Items {
 
 impl Assigned {
     fn change(&self, change: impl FnOnce(&mut Items)) {
-        change(&mut self.0.write().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.0.write());
     }
     pub fn clear(&self) {
         self.change(|items| *items = Items::default());
@@ -80,11 +81,7 @@ impl Dependencies for TaskDependencies {
         if !self.may_use(ResourceType::Secret, id) {
             return None;
         }
-        let items = self
-            .assigned
-            .0
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let items = self.assigned.0.read();
         let own = items.secrets.get(&format!("{id}.{}", self.task.id));
         own.or_else(|| items.secrets.get(id)).cloned()
     }
@@ -93,11 +90,7 @@ impl Dependencies for TaskDependencies {
         if !self.may_use(ResourceType::Config, id) {
             return None;
         }
-        let items = self
-            .assigned
-            .0
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let items = self.assigned.0.read();
         items.configs.get(id).cloned()
     }
 }

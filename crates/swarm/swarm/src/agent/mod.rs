@@ -26,8 +26,9 @@ pub(crate) mod state_machine;
 mod worker;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use swarm_wire::pb;
 use swarm_wire::pb::resource_allocator_client::ResourceAllocatorClient;
 use tokio::sync::watch;
@@ -212,11 +213,7 @@ impl Agent {
         let disconnect = |status: &mut Status| status.connected = false;
         inner.shared.status.send_modify(disconnect);
         inner.shared.worker.stop(leave).await;
-        let writer = inner
-            .writer
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let writer = inner.writer.lock().take();
         if let Some(writer) = writer {
             inner.database.write(Write::Close).await;
             if let Err(error) = writer.await {

@@ -1,8 +1,8 @@
 //! Renews the node's certificate after 50 % to 80 % of its validity, and at once when the managers ask for it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use retry::Backoff;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
@@ -53,9 +53,7 @@ impl Renewal {
     }
 
     fn requested(&self) -> MutexGuard<'_, Requested> {
-        self.requested
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.requested.lock()
     }
 
     /// Waits for a request that was not fulfilled yet. Managers repeat their requests in each session message.

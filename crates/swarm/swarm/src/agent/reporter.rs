@@ -1,8 +1,9 @@
 //! The states of this node's tasks, and which of them have not been reported to the managers yet.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use swarm_wire::pb;
 use swarm_wire::pb::update_task_status_request::TaskStatusUpdate;
 use tokio::sync::Notify;
@@ -27,7 +28,7 @@ struct States {
 
 impl Reporter {
     fn lock(&self) -> MutexGuard<'_, States> {
-        self.0.states.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.states.lock()
     }
 
     pub fn set(&self, task_id: &str, status: pb::TaskStatus) {

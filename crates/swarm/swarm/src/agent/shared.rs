@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use swarm_wire::pb;
 use tokio::sync::watch;
 use tonic::transport::Channel;
@@ -81,9 +82,7 @@ pub(super) struct Shared {
 
 impl Shared {
     pub fn local_directory(&self) -> MutexGuard<'_, LocalDirectory> {
-        self.local_directory
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.local_directory.lock()
     }
 
     /// Whether the swarm runs the tunnel, so that this node may be behind NAT.
@@ -104,13 +103,11 @@ impl Shared {
     }
 
     pub fn remotes(&self) -> MutexGuard<'_, Remotes> {
-        self.remotes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.remotes.lock()
     }
 
     pub fn own_manager(&self) -> MutexGuard<'_, Option<OwnManager>> {
-        self.own_manager
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.own_manager.lock()
     }
 
     pub fn reporter(&self) -> &Reporter {

@@ -33,9 +33,10 @@ mod watch_service;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use raft_store::{External, Start, State, Store};
 use swarm_wire::pb;
 use swarm_wire::pb::logs_client::LogsClient;
@@ -219,7 +220,7 @@ impl Manager {
     }
 
     fn server(&self) -> MutexGuard<'_, Option<Server>> {
-        self.0.server.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.server.lock()
     }
 
     /// Returns the objects as this manager has them now. The last changes may be missing if another one leads.

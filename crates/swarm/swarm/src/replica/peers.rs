@@ -1,11 +1,12 @@
 //! Connections to the other managers. They carry Raft's messages, and the calls that only the leader can answer.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 use raft_store::{Error, Key, Message, Store};
 use swarm_wire::pb;
 use swarm_wire::pb::raft_client::RaftClient;
@@ -61,7 +62,7 @@ impl Peers {
     }
 
     fn links(&self) -> MutexGuard<'_, HashMap<u64, Connection>> {
-        self.0.links.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.links.lock()
     }
 
     /// Whether the last message has reached the manager with this raft id.

@@ -5,16 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use disk::Survives;
 use engine_types::{Error, Result};
+use parking_lot::Mutex;
 use plugin_client::{LogDriver, LogEntry, LogInfo, LogPart, Plugins};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::error::{Doing, lock};
+use crate::error::Doing;
 use crate::log::forward::fifo::Fifo;
 use crate::log::forward::message::Message;
 use crate::state::container::Container;
@@ -75,16 +76,16 @@ impl PluginLogs {
             stream: tokio::sync::Mutex::default(),
             run: watch::Sender::new(run),
         });
-        lock(&self.logs).insert(container.id.clone(), log.clone());
+        self.logs.lock().insert(container.id.clone(), log.clone());
         log
     }
 
     pub fn remove(&self, id: &str) {
-        lock(&self.logs).remove(id);
+        self.logs.lock().remove(id);
     }
 
     fn get(&self, id: &str) -> Option<Arc<PluginLog>> {
-        lock(&self.logs).get(id).cloned()
+        self.logs.lock().get(id).cloned()
     }
 
     /// Opens the stream of a container that is about to start, if its log goes to a plugin.

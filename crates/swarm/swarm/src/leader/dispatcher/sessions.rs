@@ -1,8 +1,8 @@
 //! The sessions of all nodes, and who has to know when something changes for a node: its streams and the timer.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::node_sessions::NodeSessions;
@@ -24,7 +24,7 @@ impl Sessions {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, NodeSessions> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.nodes.lock()
     }
 
     /// Tells the timer and the node's streams that a session was opened or has ended.
@@ -39,7 +39,7 @@ impl Sessions {
     }
 
     fn streams(&self) -> MutexGuard<'_, BTreeMap<String, watch::Sender<()>>> {
-        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+        self.streams.lock()
     }
 
     /// For a stream: returns when something may have changed for the node. Subscribe before reading the store.

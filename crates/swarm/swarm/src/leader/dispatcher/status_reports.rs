@@ -1,9 +1,10 @@
 //! Stores the task states that nodes report, many in one transaction.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::{Mutex, MutexGuard};
 use raft_store::{Store, Tx};
 use swarm_wire::pb;
 use swarm_wire::pb::update_task_status_request::TaskStatusUpdate;
@@ -30,7 +31,7 @@ struct Waiting {
 
 impl Reports {
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     /// Accepts reports. Returns false if the leader has stopped.

@@ -1,8 +1,9 @@
 //! Open log subscriptions, and the nodes that can publish to them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use swarm_wire::pb;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -60,7 +61,7 @@ struct Subscription {
 
 impl Broker {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 
     /// Opens a subscription and returns its id. The token is cancelled when the subscription is closed.

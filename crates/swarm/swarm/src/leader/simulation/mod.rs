@@ -280,9 +280,9 @@ fn swarm_survives_crashes_partitions_and_lost_messages() {
         (None, None) => (0..24).chain(FAILED_ONCE).collect(),
     };
     let print = number("SWARM_SEED").is_some();
-    let next = std::sync::Mutex::new(seeds.into_iter());
+    let next = parking_lot::Mutex::new(seeds.into_iter());
     let run = || {
-        while let Some(seed) = { next.lock().unwrap().next() } {
+        while let Some(seed) = { next.lock().next() } {
             if std::panic::catch_unwind(|| simulate(seed, print)).is_err() {
                 eprintln!("failed with SWARM_SEED={seed}");
                 return false;

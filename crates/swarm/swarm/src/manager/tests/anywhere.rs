@@ -24,16 +24,16 @@ impl Executor for Recorder {
 
     async fn set_directory(&self, directory: Arc<Directory>) {
         let call = format!("{} {}", directory.switch.phase, directory.members.len());
-        self.calls.lock().unwrap().push(call);
+        self.calls.lock().push(call);
     }
 
     async fn configure(&self, _: &pb::Node) -> bool {
-        self.calls.lock().unwrap().push("node".into());
+        self.calls.lock().push("node".into());
         true
     }
 
     async fn set_network_bootstrap_keys(&self, _: Vec<pb::EncryptionKey>) -> bool {
-        self.calls.lock().unwrap().push("keys".into());
+        self.calls.lock().push("keys".into());
         true
     }
 
@@ -101,7 +101,7 @@ async fn start(swarm: &Swarm, dir: &TempDir, key: u8) -> (Agent, Vec<String>) {
         .await
         .unwrap()
         .unwrap();
-    let calls = recorder.calls.lock().unwrap().clone();
+    let calls = recorder.calls.lock().clone();
     (agent, calls)
 }
 
