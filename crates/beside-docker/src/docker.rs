@@ -127,7 +127,7 @@ impl Docker {
     }
 
     pub async fn post(&self, path: &str, body: Option<Value>) -> Result<()> {
-        let body = body.map(|body| body.to_string()).unwrap_or_default();
+        let body = body.map_or_default(|body| body.to_string());
         self.request("POST", path, body).await.map(drop)
     }
 

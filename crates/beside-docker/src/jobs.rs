@@ -80,7 +80,7 @@ fn join_answer(handover: Handover) -> Joined {
     let routes = handover.routes.iter().map(|route| StaticRoute {
         destination: route.dst.to_string(),
         route_type: route.via.map_or(CONNECTED, |_| NEXT_HOP),
-        next_hop: route.via.map(|via| via.to_string()).unwrap_or_default(),
+        next_hop: route.via.map_or_default(|via| via.to_string()),
     });
     let prefix = handover
         .name_in_container

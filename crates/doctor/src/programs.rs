@@ -124,5 +124,5 @@ async fn ask_version(program: &Path) -> Result<String> {
         !output.stdout.is_empty() || !errors.is_empty(),
         "it prints nothing"
     );
-    Ok(String::from_utf8_lossy(&output.stdout).into())
+    Ok(String::from_utf8_lossy_owned(output.stdout))
 }

@@ -161,7 +161,7 @@ fn databases(report: &mut Report, root: &Path) {
             continue;
         }
         let shown = file.display();
-        let name = file.strip_prefix(root).unwrap_or(&file).display();
+        let name = file.trim_prefix(root).display();
         match disk::inspect(&file) {
             Ok(true) => verdicts.push(format!("{name} is intact")),
             Ok(false) => verdicts.push(format!("{name} is too large or too busy to check")),

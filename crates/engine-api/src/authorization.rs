@@ -29,8 +29,7 @@ pub async fn describe_request(request: Request) -> Result<(Request, Exchange)> {
         request_uri: parts
             .uri
             .path_and_query()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+            .map_or_default(ToString::to_string),
         request_headers: headers(&parts.headers),
         ..Exchange::default()
     };

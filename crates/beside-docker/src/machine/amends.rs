@@ -18,7 +18,7 @@ impl Machine {
     ) {
         self.run(Job::ReadFiles, move |machine, read| {
             answer(machine, error.clone());
-            machine.watch_for_loss(read.map(Outcome::containers).unwrap_or_default(), &error);
+            machine.watch_for_loss(read.map_or_default(Outcome::containers), &error);
         });
     }
 

@@ -488,10 +488,7 @@ impl Machine {
         };
         let spec = SandboxSpec {
             container_id: sandbox_of(netns),
-            container_name: container
-                .as_ref()
-                .map(|one| one.name.clone())
-                .unwrap_or_default(),
+            container_name: container.as_ref().map_or_default(|one| one.name.clone()),
             labels: labels.unwrap_or_default(),
             ipv6_disabled: binding.has_ipv6 && record.addresses.iter().all(|ip| ip.is_ipv4()),
             role: Role::Borrowed {

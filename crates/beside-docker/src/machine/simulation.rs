@@ -491,7 +491,7 @@ impl Sim {
         self.with(|world| {
             let state = &mut world.docker.containers.get_mut(name).unwrap().state;
             state.status = if joined.is_ok() { "running" } else { "exited" }.into();
-            state.error = joined.err().map(|error| error.message).unwrap_or_default();
+            state.error = joined.err().map_or_default(|error| error.message);
         });
     }
 

@@ -116,7 +116,7 @@ impl NetState {
             has_egress_chains,
             has_bridge_chains,
             unsupported,
-            has_fast_path: !netns_dir.as_os_str().is_empty() && FastPath::is_supported(),
+            has_fast_path: !netns_dir.is_empty() && FastPath::is_supported(),
             host: netns::current().map_err(failed)?,
             netns_dir,
         })))

@@ -22,20 +22,14 @@ const NSFS_MAGIC: i64 = 0x6e73_6673;
 pub fn within<T>(ns: BorrowedFd<'_>, f: impl FnOnce() -> T) -> io::Result<T> {
     let home = current()?;
     join(ns)?;
-    let _way_back = WayBack(home);
-    Ok(f())
-}
-
-struct WayBack(OwnedFd);
-
-impl Drop for WayBack {
-    fn drop(&mut self) {
-        if let Err(error) = join(self.0.as_fd()) {
+    let _way_back = std::mem::DropGuard::new(home, |home| {
+        if let Err(error) = join(home.as_fd()) {
             // Whatever this thread does next would happen in a container's namespace.
             tracing::error!(%error, "cannot return from a network namespace");
             std::process::abort();
         }
-    }
+    });
+    Ok(f())
 }
 
 /// Moves the calling thread into a namespace.
@@ -111,7 +105,7 @@ pub fn is_namespace(path: &Path) -> bool {
 ///
 /// Unmounting a namespace there then also unmounts it in every copy of the mount table, so that no copy keeps it alive.
 pub fn prepare_dir(dir: &Path) -> io::Result<()> {
-    if dir.as_os_str().is_empty() {
+    if dir.is_empty() {
         return Ok(());
     }
     fs::create_dir_all(dir)?;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::SystemTime;
 
 use netstate::socket::set_option;
-use parking_lot::{Mutex, MutexGuard};
+
 use socket2::{Domain, Socket, Type};
 
 /// Room for the bursts of several senders.

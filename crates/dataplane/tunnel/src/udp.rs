@@ -74,7 +74,7 @@ impl Udp {
         size: usize,
     ) -> io::Result<()> {
         let to = self.destination(to);
-        let control = source.map(Ancillary::with_source).unwrap_or_default();
+        let control = source.map_or_default(Ancillary::with_source);
         if self.batches && data.len() > size {
             let segment = (size as u16).to_ne_bytes();
             let control = control.and(libc::SOL_UDP, libc::UDP_SEGMENT, &segment);

@@ -84,8 +84,7 @@ fn boot(host: &Host) -> Result<()> {
 /// Returns the prefix for the paths that the host's engine sees.
 pub fn root(host: &Host) -> String {
     host.system_pid()
-        .map(|pid| format!("/proc/{pid}/root"))
-        .unwrap_or_default()
+        .map_or_default(|pid| format!("/proc/{pid}/root"))
 }
 
 fn inside(host: &Host, line: &str) -> Result<()> {

@@ -44,8 +44,8 @@ pub(crate) fn collect(command: &mut Command, input: &[u8]) -> Result<Output> {
     })?;
     Ok(Output {
         status: output.status.code().unwrap_or(-1),
-        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        stdout: String::from_utf8_lossy_owned(output.stdout),
+        stderr: String::from_utf8_lossy_owned(output.stderr),
     })
 }
 

@@ -42,10 +42,7 @@ pub async fn reach_tasks(
         return Ok(next.run(request).await);
     }
     let uri = request.uri().clone();
-    let query = uri
-        .query()
-        .map(|query| format!("?{query}"))
-        .unwrap_or_default();
+    let query = uri.query().map_or_default(|query| format!("?{query}"));
     let is_unknown = |reference| {
         let local = api.backend.engine.resolve(reference);
         local.is_err_and(|error| error.kind == ErrorKind::NotFound)

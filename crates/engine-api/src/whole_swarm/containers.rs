@@ -42,7 +42,7 @@ async fn locate(
 ) -> Result<(find::Found, String)> {
     let (_, name) = placement::split_name(&api.backend.cluster.engines()?, reference);
     let alias = name.find('/').map_or("", |slash| &name[slash..]);
-    let parent = reference.strip_suffix(alias).unwrap_or(reference);
+    let parent = reference.trim_suffix(alias);
     let found = find::search(api, nodes, Kind::Container, parent, need)
         .await?
         .one()?;

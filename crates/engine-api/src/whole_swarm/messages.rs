@@ -69,7 +69,7 @@ pub fn set(object: &mut Value, key: &str, value: impl Into<Value>) {
 /// Returns the items of the list at a JSON pointer.
 pub fn items<'a>(value: &'a mut Value, pointer: &str) -> &'a mut [Value] {
     let list = value.pointer_mut(pointer).and_then(Value::as_array_mut);
-    list.map(Vec::as_mut_slice).unwrap_or_default()
+    list.map_or_default(Vec::as_mut_slice)
 }
 
 /// Adds numbers, joins lists, and does so with each field of objects.

@@ -148,7 +148,7 @@ pub fn build_step(args: &[String]) -> Option<(PathBuf, &[String])> {
 
 /// Does a builder's call of its OCI runtime, within the restrictions in `file`. Returns only if
 /// that fails.
-pub fn run_build_step(file: &Path, arguments: &[String]) -> Result<std::convert::Infallible> {
+pub fn run_build_step(file: &Path, arguments: &[String]) -> Result<!> {
     let what = format!("read {}", file.display());
     let confinement: Confinement =
         disk::json::decode(&std::fs::read(file).doing(&what)?).doing(what)?;

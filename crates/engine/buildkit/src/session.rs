@@ -50,7 +50,7 @@ pub(crate) async fn run(
     daemon: Arc<Daemon>,
     headers: &HeaderMap,
     owner: Owner,
-) -> Result<std::convert::Infallible, Status> {
+) -> Result<!, Status> {
     let headers = headers
         .iter()
         .filter(|(name, _)| name.as_str().starts_with("x-"));

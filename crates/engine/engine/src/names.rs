@@ -79,7 +79,7 @@ const RIGHT: &[&str] = &[
 
 /// Checks that a name matches `[a-zA-Z0-9][a-zA-Z0-9_.-]+`. A leading slash is allowed; the returned name has none.
 pub(crate) fn validate(name: &str) -> Result<&str> {
-    let bare = name.strip_prefix('/').unwrap_or(name);
+    let bare = name.trim_prefix('/');
     let valid = bare.len() >= 2
         && bare.starts_with(|c: char| c.is_ascii_alphanumeric())
         && bare

@@ -26,7 +26,7 @@ fn parse(text: &str, unit: i64) -> Result<i64> {
         _ => return Err(invalid()),
     };
     let unit = unit.pow(exponent);
-    let number = number.strip_suffix(' ').unwrap_or(number);
+    let number = number.trim_suffix(' ');
     let parsed = number.parse::<f64>().ok().map(|n| n * unit as f64);
     let digits = number.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     parsed

@@ -154,10 +154,9 @@ mod tests {
             panic!("{image:?}");
         };
         assert_eq!((config.size, layers[1].size), (1, 3));
-        assert!(matches!(
+        std::assert_matches!(
             parse(format!(r#"{{"manifests":[{}]}}"#, blob(1))),
-            Ok(Manifest::Index(manifests)) if manifests.len() == 1
-        ));
+            Ok(Manifest::Index(manifests)) if manifests.len() == 1);
         for (text, expected) in [
             ("[]", "invalid manifest"),
             ("{}", "neither an image nor"),

@@ -64,7 +64,7 @@ impl Login {
         });
         Self {
             host: host.into(),
-            ssh_arguments: last.map(|login| login.ssh_arguments).unwrap_or_default(),
+            ssh_arguments: last.map_or_default(|login| login.ssh_arguments),
         }
     }
 

@@ -188,7 +188,7 @@ impl Format {
     pub fn write(self, line: &Line, out: &mut impl Write) -> io::Result<()> {
         let stream = if line.is_stderr { "stderr" } else { "stdout" };
         let is_partial = !line.text.ends_with(b"\n");
-        let text = line.text.strip_suffix(b"\n").unwrap_or(&line.text);
+        let text = line.text.trim_suffix(b"\n");
         match self {
             Self::Json => {
                 let entry = JsonEntry {

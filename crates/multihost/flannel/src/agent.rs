@@ -2,7 +2,6 @@
 //!
 //! While etcd or the API server is down, everything stays as it is.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -97,7 +96,7 @@ impl Agent {
     }
 
     /// Follows the leases of the other hosts. Returns only if this host has lost its own.
-    pub async fn run(self) -> Result<Infallible, Error> {
+    pub async fn run(self) -> Result<!, Error> {
         let Self {
             host,
             site,

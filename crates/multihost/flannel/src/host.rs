@@ -1,6 +1,5 @@
 //! The kernel's side of an agent: this host's devices, and the routes to the other hosts.
 
-use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -206,7 +205,7 @@ impl Host {
         subnets: Subnets,
         mut leases: watch::Receiver<Option<Leases>>,
         public: watch::Receiver<PublicAddresses>,
-    ) -> Result<Infallible, Error> {
+    ) -> Result<!, Error> {
         let state = &self.state;
         let mut site = sites.borrow().clone();
         let mut peers = Peers {

@@ -1,6 +1,5 @@
 //! Runs the networks of `pontoon subnet`. Each has its files and its agent.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -53,7 +52,7 @@ pub async fn run_networks(
 }
 
 impl Network {
-    async fn run(self, state: AgentState, started: impl Fn()) -> Result<Infallible, Error> {
+    async fn run(self, state: AgentState, started: impl Fn()) -> Result<!, Error> {
         let span = match self.settings.identity.name.as_str() {
             "" => Span::none(),
             name => info_span!("network", name),
@@ -66,7 +65,7 @@ impl Network {
     }
 
     /// Calls `started` once the files are written.
-    async fn run_agent(self, state: AgentState, started: impl Fn()) -> Result<Infallible, Error> {
+    async fn run_agent(self, state: AgentState, started: impl Fn()) -> Result<!, Error> {
         let file = self.file;
         let agent = Agent::start(self.settings, state).await?;
         write(&file, &agent.subnet_env())?;

@@ -1,7 +1,6 @@
 //! Has `path_probe` check the tunnels: the path MTU to each host, and the NIC offloads that VXLAN packets use.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -17,7 +16,7 @@ use crate::config::Backend;
 use crate::rows::{Site, vxlan};
 use crate::state::AgentState;
 
-pub async fn follow(state: &AgentState, mut sites: watch::Receiver<Arc<Site>>) -> Infallible {
+pub async fn follow(state: &AgentState, mut sites: watch::Receiver<Arc<Site>>) -> ! {
     loop {
         let site = sites.borrow_and_update().clone();
         let mtus = async |v6| {

@@ -5,7 +5,6 @@
 //! Kubernetes replaces all pods of a DaemonSet that are not ready at once.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -74,7 +73,7 @@ impl Witnesses {
         Ok(witnesses)
     }
 
-    pub async fn follow(mut self, state: &AgentState, own: Subnets) -> Infallible {
+    pub async fn follow(mut self, state: &AgentState, own: Subnets) -> ! {
         // The sender outlives this wait.
         let _ = state
             .facts

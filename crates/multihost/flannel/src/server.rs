@@ -1,7 +1,6 @@
 //! Serves an agent's health checks and metrics on a port, and answers `pontoon drift` and
 //! `pontoon doctor` on a socket that only root can use.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
@@ -77,7 +76,7 @@ async fn health(State(agents): State<Agents>, uri: Uri) -> impl IntoResponse {
 }
 
 /// The agent works without the socket, so a failure is only logged.
-pub async fn serve_socket(path: PathBuf, state: AgentState) -> Infallible {
+pub async fn serve_socket(path: PathBuf, state: AgentState) -> ! {
     let bind = || {
         disk::remove_file(&path, disk::Survives::Crash)?;
         let listener = UnixListener::bind(&path)?;

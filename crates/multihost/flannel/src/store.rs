@@ -1,6 +1,5 @@
 //! Leases in etcd: keeps this host's there, and reports those of the others.
 
-use std::convert::Infallible;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +68,7 @@ impl StoreLeases {
         state: &AgentState,
         mut sites: watch::Receiver<Arc<Site>>,
         leases: watch::Sender<Option<Leases>>,
-    ) -> Result<Infallible, Error> {
+    ) -> Result<!, Error> {
         let mut watch = self.store.watch(LEASES);
         let [mut retry, mut check] = [RETRY; 2].map(interval);
         for timer in [&mut retry, &mut check] {

@@ -1,5 +1,6 @@
 //! Keeps this host's records in the store while its daemon is away.
 
+use std::mem::DropGuard;
 use std::time::Duration;
 
 use engine_types::Result;
@@ -50,7 +51,7 @@ pub async fn stand_in(config: Config, host: stand_in::Host) -> kv::Result<()> {
     tokio::select! {
         () = follow => {}
         () = keep => {}
-        never = host.learn_from(&exchange) => match never {},
+        never = host.learn_from(&exchange) => never,
     }
     Ok(())
 }
@@ -63,25 +64,14 @@ async fn session(
     local: &LocalEndpoints,
 ) -> Result<()> {
     let lease = hosts.store.lease(config.options.ttl).await;
-    let mut guard = DetachOnDrop(None);
-    let lease: &Lease = guard.0.insert(lease.map_err(errors::from_store)?);
-    hosts.register(&config.name, &config.host, lease).await?;
+    // The keys stay in the store, however the session ends.
+    let lease = DropGuard::new(lease.map_err(errors::from_store)?, Lease::detach);
+    hosts.register(&config.name, &config.host, &lease).await?;
     let reservations = Reservations::new(hosts.clone(), &config.host.id);
     let lost = reservations.confirm(local).await?;
     tokio::select! {
-        () = publisher.publish(lease, &lost) => {}
+        () = publisher.publish(&lease, &lost) => {}
         () = lease.expired() => {}
     }
     Ok(())
-}
-
-/// Leaves a lease's keys in the store, however the session ends.
-struct DetachOnDrop(Option<Lease>);
-
-impl Drop for DetachOnDrop {
-    fn drop(&mut self) {
-        if let Some(lease) = self.0.take() {
-            lease.detach();
-        }
-    }
 }

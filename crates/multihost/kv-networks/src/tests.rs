@@ -493,21 +493,18 @@ async fn endpoints_reach_other_hosts_and_go_with_their_lease() {
     tokio::select! {
         () = from.publisher.publish(&lease, &none) => {}
         (first, news) = async { (to.next().await, to.next().await) } => {
-            assert!(matches!(first, Some(News::Identity { .. })), "{first:?}");
+            std::assert_matches!(first, Some(News::Identity { .. }), "{first:?}");
             let Some(News::RemoteEndpoint { peer: Some(peer), .. }) = news else { panic!("{news:?}") };
             assert_eq!(peer.vtep, IpAddr::from([192, 0, 2, 1]));
             assert_eq!(peer.destinations, ["10.0.0.5/32".parse().unwrap()]);
         }
     }
-    assert!(matches!(
-        to.next().await,
-        Some(News::Names { record: None, .. })
-    ));
+    std::assert_matches!(to.next().await, Some(News::Names { record: None, .. }));
     lease.revoke().await;
-    assert!(matches!(
+    std::assert_matches!(
         to.next().await,
         Some(News::RemoteEndpoint { peer: None, .. })
-    ));
+    );
 }
 
 #[test]

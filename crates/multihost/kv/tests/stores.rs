@@ -337,10 +337,10 @@ async fn writes_are_conditional(store: &dyn Store) {
     for key in ["a/b", "a/c/d", "ab"] {
         store.delete(key, Expected::Anything).await.unwrap();
     }
-    assert!(matches!(
+    std::assert_matches!(
         store.put("/a", b"", Expected::Anything, None).await,
         Err(Error::Refused(_))
-    ));
+    );
 }
 
 async fn next(watch: &mut Watch) -> Event {
@@ -368,11 +368,9 @@ async fn watches_see_every_change(store: &dyn Store) {
     assert_eq!((list.len(), list[0].key.as_str()), (1, "w/a"));
     put(store, "wrong", "", None).await;
     put(store, "w/b/c", "2", None).await;
-    assert!(matches!(next(&mut watch).await, Event::Put(e) if e.key == "w/b/c" && e.value == b"2"));
+    std::assert_matches!(next(&mut watch).await, Event::Put(e) if e.key == "w/b/c" && e.value == b"2");
     let version = put(store, "w/a", "3", None).await;
-    assert!(
-        matches!(next(&mut watch).await, Event::Put(e) if e.value == b"3" && e.version == version)
-    );
+    std::assert_matches!(next(&mut watch).await, Event::Put(e) if e.value == b"3" && e.version == version);
     store.delete("w/a", Expected::Anything).await.unwrap();
     assert_eq!(next(&mut watch).await, Event::Deleted("w/a".to_owned()));
     store.delete("w/b/c", Expected::Anything).await.unwrap();
@@ -421,7 +419,7 @@ async fn a_stopped_store_comes_back(backend: &mut Backend, store: &dyn Store) {
     backend.set_down(true);
     let begin = Instant::now();
     let refused = store.put("d/new", b"", Expected::Absent, None).await;
-    assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
+    std::assert_matches!(refused, Err(Error::Unavailable(_)), "{refused:?}");
     assert!(
         begin.elapsed() < lab::time_limit(Duration::from_secs(2)),
         "{:?}",
@@ -495,10 +493,10 @@ async fn servers_and_clients_show_certificates() {
         ..tls
     });
     let refused = anonymous.get("a").await;
-    assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
+    std::assert_matches!(refused, Err(Error::Unavailable(_)), "{refused:?}");
     let other = TempDir::new().unwrap();
     let refused = open(write_certificates(other.path())).get("a").await;
-    assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
+    std::assert_matches!(refused, Err(Error::Unavailable(_)), "{refused:?}");
 }
 
 #[lab::test(quick)]
@@ -541,8 +539,7 @@ async fn etcd_asks_for_a_login() {
         put(&*open(Some("secret")), "a", "1", None).await;
         for wrong in [None, Some("wrong")] {
             let refused = open(wrong).get("a").await;
-            assert!(
-                matches!(&refused, Err(Error::Refused(text)) if text.contains("user")),
+            std::assert_matches!(&refused, Err(Error::Refused(text)) if text.contains("user"),
                 "{refused:?}"
             );
         }

@@ -143,10 +143,7 @@ impl ControlPlane for MeshControlPlane {
     }
 
     async fn list(&self) -> Result<Vec<Inspect>> {
-        Ok(self
-            .current()
-            .map(|node| networks_of(&node))
-            .unwrap_or_default())
+        Ok(self.current().map_or_default(|node| networks_of(&node)))
     }
 
     async fn create(&self, name: &str, options: CreateOptions) -> Result<String> {

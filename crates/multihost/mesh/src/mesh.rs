@@ -289,10 +289,8 @@ impl Mesh {
                     Some(_) if path.is_some_and(|path| path.relayed) => MeshHostState::Relayed,
                     Some(_) => MeshHostState::Direct,
                 },
-                endpoint: endpoint
-                    .map(|endpoint| format!("{endpoint}{suffix}"))
-                    .unwrap_or_default(),
-                keys: path.map(|_| "session".into()).unwrap_or_default(),
+                endpoint: endpoint.map_or_default(|endpoint| format!("{endpoint}{suffix}")),
+                keys: path.map_or_default(|_| "session".into()),
                 round_trip_us: { path.and_then(|path| path.round_trip) }
                     .map_or(0, |time| time.as_micros() as u64),
             }

@@ -91,7 +91,7 @@ mod tests {
         std::fs::write(&file, password).unwrap();
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
         let read = read(file.path(), has_joined, hosts).await;
-        read.err().map(|e| e.to_string()).unwrap_or_default()
+        read.err().map_or_default(|e| e.to_string())
     }
 
     #[tokio::test]

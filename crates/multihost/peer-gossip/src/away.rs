@@ -74,7 +74,7 @@ pub async fn stand_in(role: Role, host: Host) -> anyhow::Result<()> {
     let exchange = GossipExchange::new(agent.clone(), events, &role.gossip);
     tokio::select! {
         () = announce(role, &host, agent, &exchange) => Ok(()),
-        never = host.learn_from(&exchange) => match never {},
+        never = host.learn_from(&exchange) => never,
     }
 }
 

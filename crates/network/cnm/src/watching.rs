@@ -126,9 +126,7 @@ impl AppliedFilters {
                 seen.peer.to_string()
             },
             is_outside: known.network.border().is_outside(seen.peer.into()),
-            ..member
-                .map(|member| party(&member.identity()))
-                .unwrap_or_default()
+            ..member.map_or_default(|member| party(&member.identity()))
         };
         let reason = match seen.fault {
             None => String::new(),

@@ -61,7 +61,7 @@ impl View {
     /// links. The first match counts, even if it has no address of the wanted family.
     pub fn lookup(&self, name: &str) -> Option<Vec<IpAddr>> {
         let whole = name;
-        let name = name.strip_suffix(SUFFIX).unwrap_or(name);
+        let name = name.trim_suffix(SUFFIX);
         let dots = name.rmatch_indices('.');
         let qualified = dots.map(|(dot, _)| (&name[..dot], Some(&name[dot + 1..])));
         for (host, network) in std::iter::once((name, None)).chain(qualified) {

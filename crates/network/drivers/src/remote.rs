@@ -97,6 +97,6 @@ impl Driver for Remote {
 
     fn next_hops(&self, _network: &Network, endpoint: &Endpoint) -> Vec<IpAddr> {
         let joined = endpoint.joined.as_ref().filter(|j| j.link.is_some());
-        joined.map(|j| j.gateways.clone()).unwrap_or_default()
+        joined.map_or_default(|j| j.gateways.clone())
     }
 }

@@ -16,8 +16,7 @@ pub fn assigned(body: &[u8]) -> Option<Assigned> {
 
 pub fn published(body: &[u8]) -> Vec<cnm::model::Mapping> {
     let info = parse_answer::<wire::network::Info>(body);
-    info.map(|info| options::published_ports(&info.value))
-        .unwrap_or_default()
+    info.map_or_default(|info| options::published_ports(&info.value))
 }
 
 pub fn pool(body: &[u8]) -> Option<GivenPool> {

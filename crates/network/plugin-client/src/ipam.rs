@@ -118,7 +118,7 @@ impl IpamPlugin for IpamDriver {
         let wanted = request.wanted;
         let call = wire::AddressRequest {
             pool: request.pool.to_string(),
-            address: wanted.map(|ip| ip.to_string()).unwrap_or_default(),
+            address: wanted.map_or_default(|ip| ip.to_string()),
             options: options.into_iter().collect(),
         };
         let answer = self.call(method, &call).await?;

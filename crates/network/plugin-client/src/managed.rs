@@ -79,7 +79,7 @@ impl Files {
         {
             return Some((on_host, rest));
         }
-        Some((&self.rootfs, path.strip_prefix("/").unwrap_or(path)))
+        Some((&self.rootfs, path.trim_prefix("/")))
     }
 }
 

@@ -197,7 +197,7 @@ impl NetworkPlugin for NetworkDriver {
 
     async fn create_endpoint(&self, endpoint: &Endpoint, spec: &SandboxSpec) -> Result<Assigned> {
         let method = "NetworkDriver.CreateEndpoint";
-        let text = |address: Option<IpNet>| address.map(|a| a.to_string()).unwrap_or_default();
+        let text = |address: Option<IpNet>| address.map_or_default(|a| a.to_string());
         let mac = endpoint.known_mac().map(|mac| mac.to_string());
         let request = wire::CreateEndpoint {
             network: endpoint.network.clone(),
@@ -312,7 +312,7 @@ fn pools(network: &Network, v6: bool) -> Vec<wire::IpamData> {
         wire::IpamData {
             address_space: space.to_string(),
             pool: pool.subnet.to_string(),
-            gateway: pool.gateway.as_ref().map(cidr).unwrap_or_default(),
+            gateway: pool.gateway.as_ref().map_or_default(cidr),
             aux_addresses: pool
                 .aux
                 .iter()

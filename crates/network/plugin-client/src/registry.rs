@@ -11,7 +11,7 @@ use cnm::model::Scope;
 use cnm::plugin::{IpamPlugin, NetworkPlugin};
 use engine_types::{Error, Result};
 use futures_util::future::join_all;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::address::Address;

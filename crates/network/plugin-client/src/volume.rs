@@ -145,7 +145,7 @@ impl VolumeDriver {
         };
         if volume.mountpoint.is_empty() {
             let answer = self.client.call("VolumeDriver.Path", &request).await;
-            volume.mountpoint = answer.map(|a: Answer| a.mountpoint).unwrap_or_default();
+            volume.mountpoint = answer.map_or_default(|a: Answer| a.mountpoint);
         }
         Ok(volume)
     }

@@ -16,8 +16,8 @@ pub(crate) fn parse_domain(word: &str) -> Result<String, String> {
     if word == "*" {
         return Ok(word.into());
     }
-    let pattern = word.strip_suffix('.').unwrap_or(word).to_ascii_lowercase();
-    let name = pattern.strip_prefix("*.").unwrap_or(&pattern);
+    let pattern = word.trim_suffix('.').to_ascii_lowercase();
+    let name = pattern.trim_prefix("*.");
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     let is_label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(is_allowed);
     let top = name.rsplit('.').next().unwrap_or_default();

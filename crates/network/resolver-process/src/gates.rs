@@ -153,8 +153,7 @@ impl GateState {
     fn endpoints(&self) -> &[u64] {
         self.policy
             .as_ref()
-            .map(|policy| policy.endpoints.as_slice())
-            .unwrap_or_default()
+            .map_or_default(|policy| policy.endpoints.as_slice())
     }
 
     /// Replaces the policy, and removes the entries of endpoints that it does not have.

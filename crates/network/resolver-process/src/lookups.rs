@@ -128,9 +128,7 @@ impl Lookups {
                 self.aliases.truncate(MAX_ALIASES - 1);
                 self.aliases.push_front((target.clone(), lookup.clone()));
             }
-            let grants = policy
-                .map(|policy| lookup.grants(policy))
-                .unwrap_or_default();
+            let grants = policy.map_or_default(|policy| lookup.grants(policy));
             for address in &answer.addresses {
                 let entry = self.addresses.entry(*address).or_default();
                 entry.lookups.retain(|old| old.name != lookup.name);
@@ -232,8 +230,7 @@ impl Lookups {
     pub fn grants(&self, address: IpAddr) -> &[NameGrant] {
         self.addresses
             .get(&address)
-            .map(|entry| entry.grants.as_slice())
-            .unwrap_or_default()
+            .map_or_default(|entry| entry.grants.as_slice())
     }
 
     pub fn describe(&self, now: Duration, address: IpAddr) -> Resolved {

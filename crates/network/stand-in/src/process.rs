@@ -1,7 +1,6 @@
 //! The process. Its standard input is a listening unix socket, to which the daemon connects.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -37,7 +36,7 @@ pub struct Host {
 
 impl Host {
     /// Applies the news of the exchange to this host's networks. It never returns, because the role goes on after a failure.
-    pub async fn learn_from(&self, exchange: &dyn PeerExchange) -> Infallible {
+    pub async fn learn_from(&self, exchange: &dyn PeerExchange) -> ! {
         let follow = async {
             if let Err(error) = follower::keep(&self.exec_root, self.brief.subscribe()).await {
                 warn!(%error, "this host learns nothing of the others until a daemon starts");

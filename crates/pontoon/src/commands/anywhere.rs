@@ -75,7 +75,7 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
         }
         let body = tokio::select! {
             body = api_client::ask(&host, "POST", &path, TIMEOUT) => body?,
-            never = show_progress(&host, switch.phase, is_on) => match never {},
+            never = show_progress(&host, switch.phase, is_on) => never,
         };
         let switched: Switched = serde_json::from_slice(&body)?;
         for warning in &switched.warnings {
@@ -97,7 +97,7 @@ async fn state(host: &str) -> Result<Switch> {
 }
 
 /// Prints a line whenever the swarm enters another phase.
-async fn show_progress(host: &str, mut phase: Phase, is_on: bool) -> std::convert::Infallible {
+async fn show_progress(host: &str, mut phase: Phase, is_on: bool) -> ! {
     // Each request by ssh is a login, which may ask for a password.
     if host.starts_with("ssh://") {
         eprintln!("waiting for the nodes");

@@ -34,8 +34,7 @@ pub fn run(matches: &ArgMatches) -> Result<bool> {
     let arg = |name| {
         matches
             .get_one::<String>(name)
-            .map(|value| percent::encode(value))
-            .unwrap_or_default()
+            .map_or_default(|value| percent::encode(value))
     };
     let mut path = format!("/pontoon/explain?from={}&to={}", arg("from"), arg("to"));
     for name in ["port", "node"] {

@@ -187,9 +187,9 @@ fn table(nodes: &[PathListing]) -> String {
                 printable(&node.name),
                 printable(&path.name),
                 printable(&path.label()),
-                path.endpoint.map(|to| to.to_string()).unwrap_or_default(),
+                path.endpoint.map_or_default(|to| to.to_string()),
                 path.round_trip().unwrap_or_default(),
-                path.mtu.map(|mtu| mtu.to_string()).unwrap_or_default(),
+                path.mtu.map_or_default(|mtu| mtu.to_string()),
                 printable(&path.reason),
             ]);
         }

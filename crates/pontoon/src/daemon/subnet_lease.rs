@@ -1,6 +1,5 @@
 //! `--subnet-lease`: the default bridge gets its subnet and MTU from a flannel network.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -133,7 +132,7 @@ async fn follow(
     socket: PathBuf,
     leased: &mpsc::Sender<EngineSettings>,
     file: &Path,
-) -> Result<Infallible> {
+) -> Result<!> {
     let previous = EngineSettings::parse(&settings.previous);
     let state = AgentState::start(&settings.identity).await?;
     let agent = Agent::start(settings, state.clone()).await?;

@@ -120,7 +120,7 @@ fn spelling(arg: &Arg) -> String {
 
 /// Returns the help of an argument, with the notes that `--help` adds to it.
 fn description(arg: &Arg) -> String {
-    let mut text = arg.get_help().map(ToString::to_string).unwrap_or_default();
+    let mut text = arg.get_help().map_or_default(ToString::to_string);
     assert!(!text.is_empty(), "{} has no help", arg.get_id());
     if let Some(variable) = arg.get_env() {
         text += &format!(" [env: {}]", variable.display());
@@ -143,7 +143,7 @@ fn description(arg: &Arg) -> String {
 
 /// Keeps Markdown from interpreting a help text.
 fn escape(text: Option<impl ToString>) -> String {
-    let text = text.map(|text| text.to_string()).unwrap_or_default();
+    let text = text.map_or_default(|text| text.to_string());
     let special = ["|", "*", "<", "$", "~"].into_iter();
     special.fold(text, |text, sign| text.replace(sign, &format!("\\{sign}")))
 }

@@ -270,8 +270,7 @@ pub fn given(matches: &ArgMatches) -> Options {
                 .collect(),
             Kind::Value | Kind::List => matches
                 .get_many::<String>(flag.name)
-                .map(|values| values.cloned().collect())
-                .unwrap_or_default(),
+                .map_or_default(|values| values.cloned().collect()),
         };
         options.insert(flag.key_name(), values);
     }

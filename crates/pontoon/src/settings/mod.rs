@@ -418,7 +418,7 @@ fn metrics_address(text: String) -> Result<String> {
 fn excluded_interfaces(options: &Options) -> Result<Vec<String>> {
     let patterns = options.list("tunnel-exclude-interfaces");
     for pattern in &patterns {
-        let name = pattern.strip_suffix('*').unwrap_or(pattern);
+        let name = pattern.trim_suffix('*');
         if name.is_empty() || name.len() > 15 || name.contains(['*', '?', ',', '/', ' ']) {
             bail!(
                 "invalid --tunnel-exclude-interface {pattern:?}: want the name of one interface, or its beginning and *"

@@ -68,11 +68,9 @@ pub fn error_text(stderr: &str) -> String {
         .next()
         .unwrap_or_default()
         .trim();
-    let text = text.strip_suffix("exit status 1").unwrap_or(text).trim();
-    let text = text.strip_prefix("docker: ").unwrap_or(text);
-    let text = text
-        .strip_prefix("Error response from daemon: ")
-        .unwrap_or(text);
+    let text = text.trim_suffix("exit status 1").trim();
+    let text = text.trim_prefix("docker: ");
+    let text = text.trim_prefix("Error response from daemon: ");
     let words = text.split_inclusive([' ', '"', '(', ')', '.', ',', ':', '\n']);
     words
         .map(|word| {

@@ -65,10 +65,7 @@ impl Agent {
     }
 
     pub fn log(&self) -> String {
-        self.process
-            .as_ref()
-            .map(Background::output)
-            .unwrap_or_default()
+        self.process.as_ref().map_or_default(Background::output)
     }
 
     /// A variable of `subnet.env`.

@@ -64,7 +64,7 @@ pub fn parse(page: &str) -> Result<Vec<Part>, String> {
 }
 
 fn comment<'a>(line: &'a str, keyword: &str) -> Option<&'a str> {
-    let text = line.strip_prefix("<!-- ")?.strip_suffix(" -->")?;
+    let text = line.strip_circumfix("<!-- ", " -->")?;
     text.strip_prefix(keyword).filter(|rest| !rest.is_empty())
 }
 

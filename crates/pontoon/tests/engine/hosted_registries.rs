@@ -42,10 +42,7 @@ impl Hosted {
         let url = url.replace("%3A", ":");
         let (path, query) = url.split_once('?').unwrap_or((&url, ""));
         let parameter = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name));
-        let path = path
-            .strip_prefix("/mirror")
-            .unwrap_or(path)
-            .replace("library/", "");
+        let path = path.trim_prefix("/mirror").replace("library/", "");
         let parts: Vec<&str> = path.split('/').skip(1).collect();
         let mut needed = parts
             .get(1)

@@ -144,10 +144,7 @@ fn clients_of_all_managers_see_one_history() {
                 .cloned()
                 .collect();
             let forwarded = others[0].sh("timeout -s KILL 40 docker node ls");
-            assert!(
-                matches!(forwarded.status, 0 | 1),
-                "a call waits for the lost leader"
-            );
+            std::assert_matches!(forwarded.status, 0 | 1, "a call waits for the lost leader");
             wait_until(60, "the others have a new leader", || {
                 leader(&others).is_some()
             });

@@ -132,8 +132,8 @@ pub fn run_patiently(host: &Host, command: &[&str]) -> lab::Output {
         .unwrap();
     lab::Output {
         status: output.status.code().unwrap_or(-1),
-        stdout: String::from_utf8_lossy(&output.stdout).into(),
-        stderr: String::from_utf8_lossy(&output.stderr).into(),
+        stdout: String::from_utf8_lossy_owned(output.stdout),
+        stderr: String::from_utf8_lossy_owned(output.stderr),
     }
 }
 

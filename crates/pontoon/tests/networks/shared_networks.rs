@@ -195,7 +195,7 @@ fn describe_subnet(config: &serde_json::Value) -> String {
     let fields: Vec<_> = fields.into_iter().flatten().collect();
     let first = |subnet: &str| match subnet.split_once('/').unwrap().0 {
         v6 if v6.ends_with("::") => format!("{v6}1"),
-        v4 => format!("{}1", v4.strip_suffix('0').unwrap_or(v4)),
+        v4 => format!("{}1", v4.trim_suffix('0')),
     };
     match fields[..] {
         [subnet, gateway] if gateway != first(subnet) => fields.join(" "),

@@ -83,7 +83,7 @@ pub fn remove_file(path: &Path, survives: Survives) -> io::Result<()> {
 /// Creates a directory and its missing parents, and waits until they are on the disk.
 pub fn create_dirs(path: &Path, mode: u32) -> io::Result<()> {
     check_root(path)?;
-    let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
+    let is_missing = |dir: &&Path| !dir.is_empty() && !dir.exists();
     let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
     DirBuilder::new().recursive(true).mode(mode).create(path)?;
     missing.into_iter().try_for_each(sync_parent)
@@ -91,7 +91,7 @@ pub fn create_dirs(path: &Path, mode: u32) -> io::Result<()> {
 
 /// Waits until the creation or removal of `path` is on the disk.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    let parent = path.parent().filter(|dir| !dir.is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 

@@ -85,7 +85,7 @@ pub fn resolve(path: &Path) -> PathBuf {
         else {
             break;
         };
-        let rest = path.strip_prefix(present).unwrap_or(&path);
+        let rest = path.trim_prefix(present);
         if let Ok(real) = present.canonicalize() {
             return real.join(rest);
         }

@@ -47,7 +47,7 @@ fn entries_survive_reopening() {
         database.set_json(ANIMALS, "bird", Some(&2)).unwrap();
         database.set_json::<u8>(ANIMALS, "bird", None).unwrap();
         let error = Database::open(&path, options).err().unwrap();
-        assert!(matches!(error.problem, Problem::InUse), "{error}");
+        std::assert_matches!(error.problem, Problem::InUse, "{error}");
         drop(database);
         let database = Database::open(&path, options).unwrap();
         let entries = animals(&database);
@@ -99,10 +99,7 @@ fn older_format_is_migrated_or_refused() {
     drop(first);
 
     let error = Database::open(&path, with(NEXT)).err().unwrap();
-    assert!(
-        matches!(error.problem, Problem::Format { found: 1, .. }),
-        "{error}"
-    );
+    std::assert_matches!(error.problem, Problem::Format { found: 1, .. }, "{error}");
     let migrates = Format {
         oldest: 1,
         current: 2,
@@ -133,13 +130,13 @@ fn files_that_redb_cannot_open_are_left_alone() {
     (old[64], old[64 + 128]) = (2, 2);
     std::fs::write(&path, &old).unwrap();
     let error = open(&path).err().unwrap();
-    assert!(matches!(error.problem, Problem::RedbFormat(2)), "{error}");
+    std::assert_matches!(error.problem, Problem::RedbFormat(2), "{error}");
     assert_eq!(std::fs::read(&path).unwrap(), old);
 
     let torn = &intact[..intact.len() / 2];
     std::fs::write(&path, torn).unwrap();
     let error = open(&path).err().unwrap();
-    assert!(matches!(error.problem, Problem::Damaged(_)), "{error}");
+    std::assert_matches!(error.problem, Problem::Damaged(_), "{error}");
     assert_eq!(std::fs::read(&path).unwrap(), torn);
 }
 

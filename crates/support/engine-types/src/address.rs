@@ -220,13 +220,7 @@ pub(crate) fn is_verbatim() -> bool {
 /// Writes JSON that keeps invalid addresses and ports: for a record, or a request that goes on to another node. A blank means
 /// something else there. For example, a port whose address is blank is published on all addresses.
 pub fn to_json_verbatim(value: &impl Serialize) -> serde_json::Result<Vec<u8>> {
-    struct Restore(bool);
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            VERBATIM.set(self.0);
-        }
-    }
-    let _restore = Restore(VERBATIM.replace(true));
+    let _restore = std::mem::DropGuard::new(VERBATIM.replace(true), |before| VERBATIM.set(before));
     serde_json::to_vec(value)
 }
 

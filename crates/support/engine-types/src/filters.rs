@@ -42,7 +42,7 @@ impl Patterns<'_> {
 
 impl Filters {
     pub fn get(&self, key: &str) -> &[String] {
-        self.0.get(key).map(Vec::as_slice).unwrap_or_default()
+        self.0.get(key).map_or_default(Vec::as_slice)
     }
 
     /// Returns true if there is no filter `key`, or if `matches` accepts one of its values.

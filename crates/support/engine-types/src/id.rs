@@ -4,7 +4,7 @@ use crate::{Error, Result};
 
 /// Returns the first twelve digits, which listings print and containers have as their host name.
 pub fn short(id: &str) -> &str {
-    let digits = id.strip_prefix("sha256:").unwrap_or(id);
+    let digits = id.trim_prefix("sha256:");
     digits.get(..12).unwrap_or(digits)
 }
 

@@ -26,7 +26,7 @@ pub struct Node {
     pub address: String,
     /// How long it has recorded all flows.
     pub recording_seconds: u64,
-    /// The node counts answered and refused connections, and marks probes. Older releases do not.
+    /// Always true. Without it, 0.6.0 takes the node for one that counts no answered connections.
     pub counts_answers: bool,
     pub paths: Vec<Path>,
 }

@@ -5,7 +5,6 @@
 
 #![forbid(unsafe_code)]
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 pub use admission::Limit;
@@ -25,7 +24,7 @@ pub async fn serve(
     connections: Limit,
     timeout: Duration,
     routes: Router,
-) -> Infallible {
+) -> ! {
     let strangers = Strangers::new(connections);
     loop {
         let (stream, from) = admission::accept(|| listener.accept()).await;
@@ -34,7 +33,7 @@ pub async fn serve(
 }
 
 /// Serves only root. Another user may have connected before the socket's mode was set.
-pub async fn serve_root(listener: UnixListener, routes: Router) -> Infallible {
+pub async fn serve_root(listener: UnixListener, routes: Router) -> ! {
     loop {
         let (stream, _) = admission::accept(|| listener.accept()).await;
         if stream.peer_cred().is_ok_and(|peer| peer.uid() == 0) {

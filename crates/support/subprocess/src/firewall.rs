@@ -129,7 +129,7 @@ fn run(
         let reason = String::from_utf8_lossy(&output.stderr);
         return Err(io::Error::other(format!("{program}: {}", reason.trim())));
     }
-    Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()))
+    Ok(Some(String::from_utf8_lossy_owned(output.stdout)))
 }
 
 #[cfg(test)]

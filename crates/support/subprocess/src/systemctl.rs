@@ -23,9 +23,7 @@ pub fn run(arguments: &[&str]) -> io::Result<()> {
 pub fn property(unit: &str, name: &str) -> String {
     let arguments = ["show", "--value", "--property", name, unit];
     let output = call(&arguments, JOB_DEADLINE).blocking_output();
-    output
-        .map(|output| text(&output.stdout))
-        .unwrap_or_default()
+    output.map_or_default(|output| text(&output.stdout))
 }
 
 /// Sets a unit's property, given as `NAME=VALUE`, until the next boot.

@@ -53,7 +53,7 @@ impl Needs {
             rules: rules::take(&mut request.config)?,
             ..Self::default()
         };
-        needs.name = needs.local_name("name", name.strip_prefix('/').unwrap_or(name))?;
+        needs.name = needs.local_name("name", name.trim_prefix('/'))?;
         needs.is_name_qualified = needs.names_node;
         needs.names_node |= needs.rules.iter().any(Rule::names_node);
         needs

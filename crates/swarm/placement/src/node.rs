@@ -31,7 +31,7 @@ impl NodeEngine {
 
 /// Takes a node's name or id off the front of `reference`, if there is one.
 pub fn split_name<'a>(nodes: &[NodeEngine], reference: &'a str) -> (Option<NodeEngine>, &'a str) {
-    let reference = reference.strip_prefix('/').unwrap_or(reference);
+    let reference = reference.trim_prefix('/');
     let Some((first, name)) = reference.split_once('/') else {
         return (None, reference);
     };

@@ -91,10 +91,7 @@ impl Rule {
             }
             _ => Subject::NodeLabel(key.to_owned()),
         };
-        let pattern = match value
-            .strip_prefix('/')
-            .and_then(|rest| rest.strip_suffix('/'))
-        {
+        let pattern = match value.strip_circumfix('/', '/') {
             Some(regex) => regex.to_owned(),
             None => format!("^{}$", regex::escape(value).replace(r"\*", ".*")),
         };

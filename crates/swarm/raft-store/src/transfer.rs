@@ -33,7 +33,7 @@ impl LogCopy {
         mut entries: Vec<Entry>,
     ) -> Result<Self, Error> {
         let invalid = |text: &str| Err(Error::Storage(format!("the managers' log {text}")));
-        let start = snapshot.as_ref().map(|s| s.last).unwrap_or_default();
+        let start = snapshot.as_ref().map_or_default(|s| s.last);
         if raft_id == 0 {
             return invalid("does not say which manager it belongs to");
         }

@@ -104,7 +104,7 @@ impl Kernel {
                 Ok(())
             }
             _ => {
-                let [old, new] = [old, new].map(|filter| filter.map(entries).unwrap_or_default());
+                let [old, new] = [old, new].map(|filter| filter.map_or_default(entries));
                 self.policy_filters(desired)?
                     .change(&old, &new)
                     .map_err(failed)
@@ -298,8 +298,7 @@ impl Kernel {
         let link = self
             .filtered
             .get(&(endpoint.ns.clone(), endpoint.link.clone()));
-        link.map(|(netns, index)| endpoint_entry(endpoint, *netns, *index))
-            .unwrap_or_default()
+        link.map_or_default(|(netns, index)| endpoint_entry(endpoint, *netns, *index))
     }
 
     /// Finds filters whose programs or entries somebody has removed.

@@ -339,8 +339,7 @@ fn nack(raw: wire::Raw<'_>) -> Option<Nack> {
     let rest = raw.body.get(4 + request..).unwrap_or_default();
     let detail = attrs(rest)
         .find(|(kind, _)| *kind == NLMSGERR_ATTR_MSG)
-        .map(|(_, v)| wire::text(v))
-        .unwrap_or_default();
+        .map_or_default(|(_, v)| wire::text(v));
     Some(Nack {
         errno: errno(code),
         detail,

@@ -171,7 +171,7 @@ impl Reconciler {
         cgroup: Option<&Path>,
         counters: Arc<Counters>,
     ) -> Result<Self, Error> {
-        let open = match netns_dir.as_os_str().is_empty() {
+        let open = match netns_dir.is_empty() {
             true => Monitor::open,
             false => Monitor::open_for_all,
         };

@@ -418,7 +418,7 @@ pub fn parse(body: &[u8]) -> Option<ObservedLink> {
 }
 
 fn parse_info(value: &[u8], seen: &mut ObservedLink) {
-    seen.kind = attr(value, INFO_KIND).map(wire::text).unwrap_or_default();
+    seen.kind = attr(value, INFO_KIND).map_or_default(wire::text);
     if let Some(data) = attr(value, INFO_SLAVE_DATA) {
         let on = |kind| attr(data, kind).is_some_and(|v| v.first() == Some(&1));
         seen.port = BridgePort {

@@ -23,7 +23,7 @@ pub(super) fn text(
          [worker.oci.labels]\n\"org.mobyproject.buildkit.worker.moby.host-gateway-ip\" = {}\n",
         json!(runtime.to_string_lossy()),
         json!(cgroup),
-        json!(gateway.map(|ip| ip.to_string()).unwrap_or_default()),
+        json!(gateway.map_or_default(|ip| ip.to_string())),
     );
     for (host, settings) in by_registry(registries) {
         text += &format!("[registry.{}]\n", json!(host));

@@ -50,7 +50,7 @@ impl Buildah {
         if !output.status.success() {
             return Err(String::from_utf8_lossy(&output.stderr).trim()).doing(what);
         }
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        Ok(String::from_utf8_lossy_owned(output.stdout))
     }
 
     /// Runs `pull` or `push`. There is no deadline: an image may have any size, and the client can

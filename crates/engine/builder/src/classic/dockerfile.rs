@@ -123,7 +123,7 @@ pub(super) fn outline(
     let built = stages
         .iter()
         .rposition(|stage| target.is_empty() || stage.eq_ignore_ascii_case(target));
-    outline.health = built.map(|stage| checks[stage]).unwrap_or_default();
+    outline.health = built.map_or_default(|stage| checks[stage]);
     Ok(outline)
 }
 

@@ -101,7 +101,7 @@ impl Steps {
 
     /// Ends a build: returns the output that has no line end.
     pub fn finish(&mut self) -> String {
-        String::from_utf8_lossy(&std::mem::take(&mut self.rest)).into_owned()
+        String::from_utf8_lossy_owned(std::mem::take(&mut self.rest))
     }
 
     /// The message that ends a failed build.

@@ -180,7 +180,7 @@ async fn probe(
         );
         return Ok((Some(-1), text));
     };
-    let output = String::from_utf8_lossy(&output).into_owned();
+    let output = String::from_utf8_lossy_owned(output);
     let state = exec.state();
     if state.is_inconclusive {
         let text = format!("The host could not run this check, so it does not count: {output}");

@@ -55,7 +55,7 @@ async fn ps(args: &[&str]) -> Result<String> {
         .await
         .map_err(|error| Error::system(error.to_string()))?;
     if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        return Ok(String::from_utf8_lossy_owned(output.stdout));
     }
     let text = String::from_utf8_lossy(&output.stderr);
     match text.lines().next().filter(|line| !line.is_empty()) {

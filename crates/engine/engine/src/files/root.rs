@@ -53,8 +53,8 @@ impl Root {
     }
 
     fn open_with(&self, path: &Path, flags: OFlags, resolve: ResolveFlags) -> io::Result<OwnedFd> {
-        let relative = path.strip_prefix("/").unwrap_or(path);
-        let relative = if relative.as_os_str().is_empty() {
+        let relative = path.trim_prefix("/");
+        let relative = if relative.is_empty() {
             Path::new(".")
         } else {
             relative
@@ -173,7 +173,7 @@ impl Root {
                 // A link to a missing file.
                 Ok(target) => parent.join(OsStr::from_bytes(target.to_bytes())),
                 Err(_) => {
-                    missing = match missing.as_os_str().is_empty() {
+                    missing = match missing.is_empty() {
                         true => name.into(),
                         false => Path::new(name).join(missing),
                     };

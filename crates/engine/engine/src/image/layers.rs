@@ -161,7 +161,6 @@ impl Layers {
     }
 
     fn folder(&self, diff_id: &str) -> PathBuf {
-        self.dir
-            .join(diff_id.strip_prefix("sha256:").unwrap_or(diff_id))
+        self.dir.join(diff_id.trim_prefix("sha256:"))
     }
 }

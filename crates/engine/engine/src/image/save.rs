@@ -213,7 +213,7 @@ fn header(size: u64) -> tar::Header {
 }
 
 fn hex_of(id: &str) -> &str {
-    id.strip_prefix("sha256:").unwrap_or(id)
+    id.trim_prefix("sha256:")
 }
 
 fn blob_path(digest: &str) -> String {

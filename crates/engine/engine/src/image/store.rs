@@ -74,7 +74,7 @@ impl Images {
     /// Finds an image by name, id (with or without `sha256:`) or unique prefix of its id.
     pub fn find(&self, name: &str) -> Result<Arc<Image>> {
         let state = self.state.lock();
-        let hex = name.strip_prefix("sha256:").unwrap_or(name);
+        let hex = name.trim_prefix("sha256:");
         if is_id(hex) || (name != hex && is_hex(hex)) {
             return state.by_prefix(hex).ok_or_else(|| no_such_image(name));
         }
@@ -214,7 +214,7 @@ impl Images {
     /// Id of the image that a committed one was made from. Empty if it is gone.
     pub fn parent(&self, file: &ImageFile) -> String {
         let parent = self.state.lock().images.get(&file.parent).cloned();
-        parent.map(|image| image.id.clone()).unwrap_or_default()
+        parent.map_or_default(|image| image.id.clone())
     }
 
     /// Ids of the images from which others were committed or built.

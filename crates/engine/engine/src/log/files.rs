@@ -223,7 +223,7 @@ impl LogFiles {
             let number = name
                 .to_str()
                 .and_then(|name| name.strip_prefix(&*own)?.strip_prefix('.'))
-                .and_then(|rest| rest.strip_suffix(".gz").unwrap_or(rest).parse().ok());
+                .and_then(|rest| rest.trim_suffix(".gz").parse().ok());
             numbers.extend::<Option<u64>>(number);
         }
         numbers.sort_unstable();

@@ -1,6 +1,5 @@
 //! Keeps the log of a running container within its limits.
 
-use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
@@ -57,7 +56,7 @@ async fn follow(
     bundle: &Path,
     changes: &mut Changes,
     rotated: &Notify,
-) -> Result<Infallible> {
+) -> Result<!> {
     let mut current = 0;
     let mut asked = false;
     loop {

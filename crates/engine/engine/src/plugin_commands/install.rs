@@ -167,7 +167,7 @@ impl Engine {
             return Err(Error::conflict(format!("plugin {name} already exists")));
         }
         // The new plugin would take over its volumes and networks, or its part in authorization.
-        let short = name.strip_suffix(":latest").unwrap_or(name);
+        let short = name.trim_suffix(":latest");
         if self.plugin_clients().is_on_host(short) {
             return Err(Error::conflict(format!(
                 "plugin {short} already exists on the host: remove its socket or file, or choose another name"

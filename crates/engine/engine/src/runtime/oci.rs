@@ -222,7 +222,7 @@ impl Runtimes {
         let what = format!("run the OCI runtime's {}", args[0]);
         let output = call.output().await.doing(what)?;
         if output.status.success() {
-            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+            return Ok(String::from_utf8_lossy_owned(output.stdout));
         }
         let text = String::from_utf8_lossy(&output.stderr);
         Err(Error::system(text.trim()))

@@ -59,7 +59,7 @@ pub(crate) fn parse(text: &str) -> Result<i32> {
         };
     }
     let upper = text.to_ascii_uppercase();
-    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
+    let name = upper.trim_prefix("SIG");
     let offset = |prefix: &str| -> Option<i32> {
         let digits = name.strip_prefix(prefix)?;
         digits

@@ -33,7 +33,7 @@ pub fn is_slice(parent: &str) -> bool {
 
 /// The cgroup of a slice. A dash in its name means a parent: `a-b.slice` is in `a.slice`.
 pub(crate) fn slice_path(slice: &str) -> String {
-    let name = slice.strip_suffix(".slice").unwrap_or(slice);
+    let name = slice.trim_suffix(".slice");
     if name == "-" {
         return String::new();
     }

@@ -136,7 +136,7 @@ fn normalize(names: &[String]) -> Result<Vec<String>> {
         .iter()
         .map(|name| {
             let upper = name.to_ascii_uppercase();
-            let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);
+            let bare = upper.trim_prefix("CAP_");
             if bare == "ALL" || ALL.contains(&bare) {
                 Ok(bare.to_owned())
             } else {

@@ -86,7 +86,7 @@ pub(crate) fn resolve(text: &str, passwd: &str, group: &str, more: &[String]) ->
 
 /// Returns `None` for a name. A number is never a name: an image could give that name to root.
 fn numeric_id(text: &str) -> Result<Option<u32>> {
-    let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let digits = text.trim_prefix(['+', '-']);
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Ok(None);
     }

@@ -35,7 +35,7 @@ impl Containers {
         if let Some(container) = index.containers.get(name) {
             return Ok(container.clone());
         }
-        let bare = name.strip_prefix('/').unwrap_or(name);
+        let bare = name.trim_prefix('/');
         if let Some(container) = index
             .names
             .get(bare)

@@ -219,7 +219,7 @@ pub(super) fn destination(target: &str) -> Result<String, String> {
     }
     match clean(Path::new(target)) {
         _ if !target.starts_with('/') => Err(relative(target)),
-        Some(path) if !path.as_os_str().is_empty() => Ok(format!("/{}", path.display())),
+        Some(path) if !path.is_empty() => Ok(format!("/{}", path.display())),
         _ => Err("invalid specification: destination can't be '/'".to_owned()),
     }
 }

@@ -382,7 +382,7 @@ pub async fn text(mut attached: Attached) -> String {
     while let Some((_, chunk)) = attached.output.recv().await {
         bytes.extend_from_slice(&chunk);
     }
-    String::from_utf8_lossy(&bytes).into_owned()
+    String::from_utf8_lossy_owned(bytes)
 }
 
 /// Reads from one stream until the text ends with `ending`.

@@ -119,7 +119,7 @@ fn program(config: &Config) -> Result<Command> {
         "delegate.type must be the name of another plugin".into(),
     ))?;
     let path = std::env::var_os("CNI_PATH").unwrap_or_default();
-    let dirs = std::env::split_paths(&path).filter(|dir| !dir.as_os_str().is_empty());
+    let dirs = std::env::split_paths(&path).filter(|dir| !dir.is_empty());
     let program = dirs.map(|dir| dir.join(name)).find(|file| file.is_file());
     let missing =
         format!("the CNI plugin {name} is not in {path:?}: install containernetworking-plugins");

@@ -10,7 +10,6 @@ pub mod others;
 #[cfg(test)]
 mod tests;
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -210,7 +209,7 @@ impl Kubernetes {
         mut sites: watch::Receiver<Arc<Site>>,
         leases: watch::Sender<Option<Leases>>,
         public: &watch::Sender<PublicAddresses>,
-    ) -> Result<Infallible, Error> {
+    ) -> Result<!, Error> {
         let mut session = Session {
             cluster: &self,
             state,
@@ -274,7 +273,7 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    async fn run(&mut self, site: &Site) -> Result<Infallible, End> {
+    async fn run(&mut self, site: &Site) -> Result<!, End> {
         let Kubernetes {
             settings,
             node: own,

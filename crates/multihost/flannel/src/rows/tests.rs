@@ -212,10 +212,10 @@ fn containers_keep_the_mtu_of_flanneld_or_of_an_earlier_release() {
 
 #[test]
 fn no_route_replaces_that_of_the_underlay() {
-    assert!(matches!(
+    std::assert_matches!(
         site(r#"{"Network":"192.0.2.0/24"}"#),
         Err(SiteError::Underlay(..))
-    ));
+    );
     let site = site(r#"{"Network":"192.0.0.0/16","Backend":{"Type":"host-gw"}}"#).unwrap();
     let rows = |name| {
         let lease = Lease::parse(name, r#"{"PublicIP":"192.0.2.2","BackendType":"host-gw"}"#);

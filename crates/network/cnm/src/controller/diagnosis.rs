@@ -165,9 +165,7 @@ impl Networks for Controller {
             .unwrap_or_default();
         let state = self.0.state();
         let source = find_sandbox(&state, container);
-        source
-            .map(|source| decisions(&state, source, to, &resolved, protocol, port))
-            .unwrap_or_default()
+        source.map_or_default(|source| decisions(&state, source, to, &resolved, protocol, port))
     }
 
     fn is_anywhere(&self) -> bool {

@@ -42,11 +42,7 @@ impl Controller {
         let state = context.state();
         let node = Node {
             name: state.hostname.clone(),
-            address: state
-                .host
-                .vtep
-                .map(|vtep| vtep.to_string())
-                .unwrap_or_default(),
+            address: state.host.vtep.map_or_default(|vtep| vtep.to_string()),
             recording_seconds: since.elapsed().as_secs(),
             counts_answers: true,
             paths,
@@ -71,7 +67,7 @@ impl Controller {
     /// The round trips are those of the last measurement; the next one runs in the background.
     fn paths(&self) -> Vec<Path> {
         let vtep = self.0.state().host.vtep;
-        let nodes = vtep.map(|vtep| self.nodes(vtep)).unwrap_or_default();
+        let nodes = vtep.map_or_default(|vtep| self.nodes(vtep));
         let nodes: Vec<_> = nodes.into_iter().take(MAX_PATHS).collect();
         let round_trips = {
             let (times, measured) = &mut self.0.policies.watching().round_trips;

@@ -245,7 +245,7 @@ pub(crate) fn services(state: &State, network: &str) -> BTreeMap<String, Service
             info: Some([("Host IP".to_owned(), host)].into()),
         });
     };
-    let own = state.host.vtep.map(|v| v.to_string()).unwrap_or_default();
+    let own = state.host.vtep.map_or_default(|v| v.to_string());
     for (sandbox, endpoint) in state.endpoints_on(network) {
         if let Some(record) = state.name_record(sandbox, endpoint) {
             add(&endpoint.id, &record, own.clone());
@@ -254,7 +254,7 @@ pub(crate) fn services(state: &State, network: &str) -> BTreeMap<String, Service
     if let Some(remote) = state.remote.get(network) {
         for (endpoint, record) in remote.names() {
             let peer = remote.peers.get(endpoint);
-            let host = peer.map(|p| p.vtep.to_string()).unwrap_or_default();
+            let host = peer.map_or_default(|p| p.vtep.to_string());
             add(endpoint, record, host);
         }
     }

@@ -168,7 +168,7 @@ async fn replay(context: &Context, network: &Network) -> Result<()> {
         named.collect()
     };
     for pool in &network.pools {
-        let range = pool.range.map(|r| r.to_string()).unwrap_or_default();
+        let range = pool.range.map_or_default(|r| r.to_string());
         let request = PoolRequest {
             address_space: &network.address_space,
             options: network.ipam.options.as_ref(),

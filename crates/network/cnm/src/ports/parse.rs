@@ -16,8 +16,7 @@ const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
 pub fn published(ports: &PortMap) -> Result<Vec<Publish>> {
     let mut all = Vec::new();
     for range in ports.ranges() {
-        let name =
-            |first: Option<u16>| first.map(|f| f.to_string()).unwrap_or_default() + range.rest;
+        let name = |first: Option<u16>| first.map_or_default(|f| f.to_string()) + range.rest;
         let (target, protocol) = container_port(&name(range.first))?;
         let any = [PortBinding::default()];
         let bindings = range.value.as_deref().filter(|b| !b.is_empty());

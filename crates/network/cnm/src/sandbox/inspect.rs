@@ -46,7 +46,7 @@ pub(crate) fn ports(state: &State, container: &str) -> PortMap {
                 .get_or_insert_default()
                 .push(PortBinding {
                     host_ip: mapping.host_ip.into(),
-                    host_port: host_port.map(|p| p.to_string()).unwrap_or_default(),
+                    host_port: host_port.map_or_default(|p| p.to_string()),
                 });
         }
     }
@@ -64,7 +64,7 @@ fn settings(state: &State, network: &Network, endpoint: &Endpoint) -> EndpointSe
     };
     let gateway = |v6: bool| hops.iter().copied().find(|hop| hop.is_ipv6() == v6).into();
     let ip = |a: Option<IpNet>| a.map(|a| a.addr()).into();
-    let prefix = |a: Option<IpNet>| a.map(|a| i64::from(a.prefix_len())).unwrap_or_default();
+    let prefix = |a: Option<IpNet>| a.map_or_default(|a| i64::from(a.prefix_len()));
     EndpointSettings {
         mac_address: endpoint.known_mac().into(),
         network_id: endpoint.network.clone(),

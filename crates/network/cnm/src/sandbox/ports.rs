@@ -18,7 +18,7 @@ pub(crate) async fn publish(
         let state = context.state();
         let gateway = state.gateway_of(sandbox, false);
         let gateway = gateway.or_else(|| state.gateway_of(sandbox, true));
-        let endpoint = gateway.map(|(e, _)| e.id.clone()).unwrap_or_default();
+        let endpoint = gateway.map_or_default(|(e, _)| e.id.clone());
         let firewall = state.host.firewall.clone();
         let paths = state.publish_paths(sandbox);
         (endpoint, paths, firewall, state.ports.clone())

@@ -34,10 +34,7 @@ impl State {
     fn allocate_one(&mut self, id: &str, v6: bool, want: Option<IpAddr>) -> Result<Option<IpNet>> {
         let unknown = || Error::not_found(format!("network {id} not found"));
         let managed = self.network(id).is_ok_and(|n| self.is_managed(n));
-        let others = self
-            .network(id)
-            .map(|n| self.sharing_subnet(n))
-            .unwrap_or_default();
+        let others = self.network(id).map_or_default(|n| self.sharing_subnet(n));
         let others: Vec<_> = others
             .into_iter()
             .flat_map(|entry| &entry.addresses)
@@ -111,8 +108,8 @@ impl State {
         for endpoint in gone.filter(|e| !kept(&e.id)) {
             self.release(&endpoint.network, endpoint.addresses());
         }
-        let before = from.map(|s| &s.mappings[..]).unwrap_or_default();
-        let after = to.map(|s| &s.mappings[..]).unwrap_or_default();
+        let before = from.map_or_default(|s| &s.mappings[..]);
+        let after = to.map_or_default(|s| &s.mappings[..]);
         for mapping in before.iter().filter(|m| !after.contains(m)) {
             self.ports.release(mapping);
         }

@@ -209,7 +209,7 @@ impl ServiceTracker {
         let mut added = Vec::new();
         for (owner, (DesiredRows { ports, .. }, hash)) in changes.owners {
             let former = self.applied.remove(&owner);
-            let former = former.map(|applied| applied.ports).unwrap_or_default();
+            let former = former.map_or_default(|applied| applied.ports);
             added.extend(ingress.replace(&former, &ports));
             if let Some(hash) = hash {
                 self.applied.insert(owner, AppliedRows { hash, ports });

@@ -387,7 +387,7 @@ async fn static_addresses_are_checked_and_assigned() {
     // Settings are also checked before the container runs. For an unknown network only their form is.
     let early = |request: ConnectRequest| {
         let checked = c.check_settings(&request.network, &request.settings);
-        checked.err().map(|e| e.message).unwrap_or_default()
+        checked.err().map_or_default(|e| e.message)
     };
     assert_eq!(early(to_at("own", "10.6.0.6")), "");
     assert_eq!(early(to_at("later", "10.6.0.5")), "");

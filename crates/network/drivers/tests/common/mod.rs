@@ -235,10 +235,7 @@ pub fn try_run(command: &str) -> (bool, String) {
     let command = format!("timeout 60 sh -c '{command}'");
     let out = Command::new("sh").args(["-c", &command]).output().unwrap();
     let text = [out.stdout, out.stderr].concat();
-    (
-        out.status.success(),
-        String::from_utf8_lossy(&text).into_owned(),
-    )
+    (out.status.success(), String::from_utf8_lossy_owned(text))
 }
 
 /// A process that is killed at the end of the test.

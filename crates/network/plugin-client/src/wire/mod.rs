@@ -112,10 +112,7 @@ mod tests {
             "\u{0}",
             &"[".repeat(1000),
         ] {
-            assert!(
-                matches!(read(body), Err(AnswerError::Invalid(_))),
-                "{body:?}"
-            );
+            std::assert_matches!(read(body), Err(AnswerError::Invalid(_)), "{body:?}");
         }
         assert_eq!(error_message(br#"{"Err":"x"}"#), "x");
         assert_eq!(

@@ -75,9 +75,7 @@ fn seconds_ago(text: &str) -> Result<u64, &'static str> {
 
 /// Asks for the flows of the last `seconds`, or for all.
 pub fn fetch(matches: &ArgMatches, seconds: Option<u64>) -> Result<Traffic> {
-    let query = seconds
-        .map(|seconds| format!("seconds={seconds}&"))
-        .unwrap_or_default();
+    let query = seconds.map_or_default(|seconds| format!("seconds={seconds}&"));
     let body = request(
         matches,
         "GET",

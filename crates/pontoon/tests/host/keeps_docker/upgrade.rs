@@ -2,7 +2,6 @@
 
 use super::{address, answer, assert_clean, assert_refused, boot, lab, pings, server};
 use crate::common::last_release;
-use crate::common::promise::earlier_release;
 use crate::common::{Shell as _, eventually_eq};
 
 #[test]

@@ -291,5 +291,5 @@ pub fn log(server: &Server, container: &str, stream: &str) -> String {
         log.extend(frame);
         frames = rest;
     }
-    String::from_utf8_lossy(&log).into_owned()
+    String::from_utf8_lossy_owned(log)
 }

@@ -84,7 +84,7 @@ impl Move<'_> {
 
         // The status is 1 if the host is in that state already.
         let (output, _) = migrate(self.server, &self.flags(next), None);
-        assert!(matches!(output.status, 0 | 1), "{output:?}");
+        std::assert_matches!(output.status, 0 | 1, "{output:?}");
         if next == self.from {
             self.assert_runs(self.from, before, &[PROCESS, DYNAMIC]);
             return format!("{cause}: went back with a second command");

@@ -86,7 +86,7 @@ fn nodes_move_from_flanneld_and_back() {
         }
         assert_eq!(device(&nodes[0]), before);
         assert_eq!(
-            pings.map(PingMonitor::lost).unwrap_or_default(),
+            pings.map_or_default(PingMonitor::lost),
             [""; 0],
             "{backend}"
         );

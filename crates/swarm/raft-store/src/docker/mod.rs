@@ -39,7 +39,7 @@ impl LogCopy {
             })
             .transpose()
             .map_err(|error: String| failed(&dir.join(SNAPSHOTS), error))?;
-        let start = snapshot.as_ref().map(|s| s.last).unwrap_or_default();
+        let start = snapshot.as_ref().map_or_default(|s| s.last);
         let wal = dir.join(WAL);
         let read = || {
             let mut log = wal::parse(&read_wal_files(&wal, start.index)?, start)?;
@@ -79,7 +79,7 @@ impl LogCopy {
                 hard_state: self.hard_state.clone(),
                 entries,
             };
-            let start = self.snapshot.as_ref().map(|s| s.last).unwrap_or_default();
+            let start = self.snapshot.as_ref().map_or_default(|s| s.last);
             let name = format!("{:016x}-{:016x}.wal", 0, 0);
             write_file(&dir.join(WAL), &name, &wal::encode(&log, start))
         };

@@ -18,9 +18,7 @@ pub trait Named {
         self.annotations().map_or("", |a| a.name.as_str()).into()
     }
     fn labels(&self) -> BTreeMap<String, String> {
-        self.annotations()
-            .map(|a| a.labels.clone())
-            .unwrap_or_default()
+        self.annotations().map_or_default(|a| a.labels.clone())
     }
 }
 

@@ -153,7 +153,7 @@ impl Cluster {
             name: rustix::system::uname().nodename().to_string_lossy().into(),
             switch: found.switch,
             warning: member.as_deref().and_then(crate::membership::closed_port),
-            address: found.address.map(|own| own.to_string()).unwrap_or_default(),
+            address: found.address.map_or_default(|own| own.to_string()),
             error: found
                 .error
                 .or_else(|| self.node.anywhere.reach.problem())

@@ -56,7 +56,7 @@ impl Cluster {
             let has_rules = network_has_rules(&view, spec);
             policy::label_mistakes(&task_labels(spec), &image.unwrap_or_default(), has_rules)
         };
-        let known = former.map(mistakes).unwrap_or_default();
+        let known = former.map_or_default(mistakes);
         let (mut warnings, new): (Vec<_>, Vec<_>) = mistakes(spec)
             .into_iter()
             .partition(|mistake| known.contains(mistake));
@@ -83,9 +83,7 @@ fn add_services(inventory: &mut Inventory, view: &State, silent: &BTreeMap<Strin
             .entry(network.id.clone())
             .or_insert_with(|| ListedNetwork {
                 name: network.name().into_owned(),
-                options: driver(network)
-                    .map(|driver| driver.options.clone())
-                    .unwrap_or_default(),
+                options: driver(network).map_or_default(|driver| driver.options.clone()),
                 labels: network.labels(),
             });
     }
@@ -134,9 +132,7 @@ fn container(spec: &pb::ServiceSpec) -> Option<&pb::ContainerSpec> {
 
 /// Returns the labels that decide the policy and identity of a service's tasks.
 fn task_labels(spec: &pb::ServiceSpec) -> Labels {
-    let mut labels = container(spec)
-        .map(|c| c.labels.clone())
-        .unwrap_or_default();
+    let mut labels = container(spec).map_or_default(|c| c.labels.clone());
     if let Some(service) = &spec.annotations {
         labels.insert("com.docker.swarm.service.name".into(), service.name.clone());
         labels.extend(service.labels.clone());

@@ -84,6 +84,6 @@ impl Cluster {
     /// Returns the key that unlocks managers, or an empty text if autolock is off.
     pub async fn unlock_key(&self) -> Result<String> {
         let key = UnlockKey::of(&*self.cluster_object().await?);
-        Ok(key.map(|key| key.to_text()).unwrap_or_default())
+        Ok(key.map_or_default(|key| key.to_text()))
     }
 }

@@ -140,10 +140,7 @@ fn in_slot<'a>(view: &'a State, reference: &str) -> Result<Option<&'a Arc<pb::Ta
 }
 
 fn state(task: &pb::Task) -> pb::TaskState {
-    task.status
-        .as_ref()
-        .map(pb::TaskStatus::state)
-        .unwrap_or_default()
+    task.status.as_ref().map_or_default(pb::TaskStatus::state)
 }
 
 fn runs(task: &pb::Task) -> bool {

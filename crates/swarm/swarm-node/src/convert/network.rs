@@ -171,11 +171,7 @@ pub fn swarm_network(n: &pb::Network, vxlan_port: u32) -> Result<SharedNetwork> 
         .filter(|_| state.name == "overlay")
         .map_or("", String::as_str);
     let vnis = vxlan::parse_ids(vnis).map_err(|error| bad(error.to_string()))?;
-    let configs = n
-        .ipam
-        .as_ref()
-        .map(|i| i.configs.as_slice())
-        .unwrap_or_default();
+    let configs = n.ipam.as_ref().map_or_default(|i| i.configs.as_slice());
     let mut subnets = Vec::new();
     for c in configs {
         let subnet: IpNet = c

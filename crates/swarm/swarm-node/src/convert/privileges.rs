@@ -32,7 +32,7 @@ pub fn privileges_pb(p: swarm::Privileges) -> Result<pb::Privileges> {
     let seccomp = p.seccomp.map(|s| {
         Ok::<_, Error>(SeccompOpts {
             mode: SECCOMP_MODE.value(&s.mode)?,
-            profile: s.profile.map(|Base64(text)| text).unwrap_or_default(),
+            profile: s.profile.map_or_default(|Base64(text)| text),
         })
     });
     let apparmor = p.app_armor.map(|a| {

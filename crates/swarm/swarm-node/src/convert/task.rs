@@ -37,7 +37,7 @@ pub fn task_json(task: &pb::Task) -> swarm::Task {
         },
         desired_state: TASK_STATE.word(task.desired_state),
         networks_attachments: each(&task.networks, |n| swarm::NetworkAttachment {
-            network: n.network.as_deref().map(network_json).unwrap_or_default(),
+            network: n.network.as_deref().map_or_default(network_json),
             addresses: each(&n.addresses, |address| address.as_str().into()),
         }),
         generic_resources: generic_json(&task.assigned_generic_resources),

@@ -25,7 +25,7 @@ pub async fn replicate(fetcher: Arc<Fetcher>, manager: impl Fn() -> Option<Manag
     let mut ids = BTreeSet::new();
     loop {
         sleep(INTERVAL).await;
-        let view = manager().map(|manager| manager.view()).unwrap_or_default();
+        let view = manager().map_or_default(|manager| manager.view());
         if !view.services.is_same(&services) {
             ids = pins_of_services(&view).map(|(_, pin)| pin.id).collect();
             services = view.services;

@@ -146,8 +146,7 @@ fn host_ports(task: &pb::Task) -> BTreeMap<String, Option<Vec<PortBinding>>> {
     let ports = task
         .endpoint
         .as_ref()
-        .map(|e| e.ports.as_slice())
-        .unwrap_or_default();
+        .map_or_default(|e| e.ports.as_slice());
     let mut bindings: BTreeMap<String, Option<Vec<PortBinding>>> = BTreeMap::new();
     for p in convert::ports_json(ports)
         .unwrap_or_default()

@@ -1,7 +1,6 @@
 //! Publishes the logs of this node's tasks to the managers that subscribe to them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -26,7 +25,7 @@ pub(super) async fn listen(
     worker: &Arc<Worker>,
     node_id: &str,
     channel: Channel,
-) -> Result<Infallible, Status> {
+) -> Result<!, Status> {
     let mut client = LogBrokerClient::new(channel);
     let mut stream = client
         .listen_subscriptions(pb::ListenSubscriptionsRequest {})

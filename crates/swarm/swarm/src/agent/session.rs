@@ -1,7 +1,6 @@
 //! One session with one manager.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -47,7 +46,7 @@ pub(super) struct Session<'a> {
 }
 
 /// The result of a future that only returns on a failure.
-type UntilFailure = Result<Infallible, Status>;
+type UntilFailure = Result<!, Status>;
 
 /// Opens a session with the manager at `addr`, and returns why it ended. `id` is the last session's id and becomes this one's.
 /// Sets `registered` once the session is open.
@@ -163,7 +162,7 @@ impl Session<'_> {
         };
         match ended {
             Err(status) => status,
-            Ok(never) => match never {},
+            Ok(never) => never,
         }
     }
 

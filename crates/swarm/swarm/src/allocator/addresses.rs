@@ -160,7 +160,7 @@ impl Networks {
                     full.push(format!("{} addresses of {subnet} in use", addresses.used()));
                 }
                 Err(error) => {
-                    let requested = requested.map(|a| a.to_string()).unwrap_or_default();
+                    let requested = requested.map_or_default(|a| a.to_string());
                     return Err(format!(
                         "{error}: {requested} on network {} ({network})",
                         allocated.name

@@ -106,7 +106,7 @@ fn name_of(cert_pem: &[u8]) -> Result<(DistinguishedName, KeyIdMethod), Error> {
     let mut name = DistinguishedName::new();
     for attribute in x509.subject().iter_attributes() {
         let oid = attribute.attr_type().iter();
-        let oid: Vec<u64> = oid.map(Iterator::collect).unwrap_or_default();
+        let oid: Vec<u64> = oid.map_or_default(Iterator::collect);
         let text = attribute.as_str().map_err(failed)?;
         let value = match attribute.attr_value().tag() {
             Tag::PrintableString => DnValue::PrintableString(text.try_into().map_err(failed)?),

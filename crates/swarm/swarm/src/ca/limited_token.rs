@@ -67,10 +67,7 @@ impl LimitedToken {
                 expires: words.next()?.parse().ok()?,
                 uses_left: words.next()?.parse().ok()?,
                 digest: words.next()?.to_owned(),
-                rest: words
-                    .next()
-                    .map(|rest| format!(" {rest}"))
-                    .unwrap_or_default(),
+                rest: words.next().map_or_default(|rest| format!(" {rest}")),
             })
         });
         tokens.collect()

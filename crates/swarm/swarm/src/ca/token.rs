@@ -100,10 +100,7 @@ mod tests {
         let token = JoinToken::parse(VECTOR).unwrap();
         assert!(!token.fips);
         token.check(b"test-root-ca\n").unwrap();
-        assert!(matches!(
-            token.check(b"another"),
-            Err(Error::Fingerprint { .. })
-        ));
+        std::assert_matches!(token.check(b"another"), Err(Error::Fingerprint { .. }));
     }
 
     #[test]

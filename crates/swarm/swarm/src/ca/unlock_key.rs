@@ -215,7 +215,7 @@ MHgCAQAwEAYHKoZIzj0CAQYFK4EEACEEYTBfAgEBBBwCTYvOWrsYitgVHwD6F4GH
         for wrong in ["pony", "36"] {
             let wrong = UnlockKey(wrong.into());
             let refused = wrong.decrypt_private_key(&der(ENCRYPTED));
-            assert!(matches!(refused, Err(Error::Locked)));
+            std::assert_matches!(refused, Err(Error::Locked));
         }
         assert!(key.decrypt_private_key(b"no key").is_err());
     }

@@ -166,8 +166,7 @@ fn check_transition(old: &pb::ServiceSpec, new: &pb::ServiceSpec) -> Result<(), 
     let networks = |spec: &pb::ServiceSpec| {
         spec.task
             .as_ref()
-            .map(|task| task.networks.clone())
-            .unwrap_or_default()
+            .map_or_default(|task| task.networks.clone())
     };
     if old.networks != new.networks && networks(old) == networks(new) {
         return Err(Refusal::unimplemented(

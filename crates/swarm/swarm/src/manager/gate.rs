@@ -176,7 +176,7 @@ impl Gate {
     }
 
     fn view(&self) -> State {
-        self.0.store.as_ref().map(Store::view).unwrap_or_default()
+        self.0.store.as_ref().map_or_default(Store::view)
     }
 }
 

@@ -7,17 +7,13 @@ use swarm_wire::pb::generic_resource::Resource;
 pub fn reserved(task: &pb::Task) -> Vec<pb::GenericResource> {
     let resources = task.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     let reserved = resources.and_then(|resources| resources.reservations.as_ref());
-    reserved
-        .map(|reserved| reserved.generic.clone())
-        .unwrap_or_default()
+    reserved.map_or_default(|reserved| reserved.generic.clone())
 }
 
 /// Returns the generic resources of a node without the `assigned` ones.
 pub fn available(node: &pb::Node, assigned: &[pb::GenericResource]) -> Vec<pb::GenericResource> {
     let resources = node.description.as_ref().and_then(|d| d.resources.as_ref());
-    let mut left = resources
-        .map(|resources| resources.generic.clone())
-        .unwrap_or_default();
+    let mut left = resources.map_or_default(|resources| resources.generic.clone());
     remove(&mut left, assigned);
     left
 }

@@ -93,10 +93,7 @@ async fn join_with_a_wrong_token_fails_and_leaves_nothing() {
         error
     };
     let worker = swarm.token();
-    assert!(matches!(
-        join("SWMTKN-1-x".into()).await,
-        ca::Error::InvalidToken
-    ));
+    std::assert_matches!(join("SWMTKN-1-x".into()).await, ca::Error::InvalidToken);
 
     let secret = worker.rsplit('-').next().unwrap();
     let other_secret = worker.replace(secret, "0000000000000000000000001");
@@ -107,10 +104,10 @@ async fn join_with_a_wrong_token_fails_and_leaves_nothing() {
 
     let digest = worker.split('-').nth(2).unwrap();
     let zeros = "0".repeat(50);
-    assert!(matches!(
+    std::assert_matches!(
         join(worker.replace(digest, &zeros)).await,
         ca::Error::Fingerprint { .. }
-    ));
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -175,7 +172,7 @@ async fn init_on_a_used_port_leaves_nothing_and_a_stopped_manager_releases_its_p
         .await
         .err()
         .unwrap();
-    assert!(matches!(error, Error::Listen { .. }), "{error}");
+    std::assert_matches!(error, Error::Listen { .. }, "{error}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     swarm.manager.stop().await;
     let (manager, _) = Manager::init(config(&dir, addr), init.clone())

@@ -55,10 +55,7 @@ pub fn run(command: &str) -> String {
 pub fn try_run(command: &str) -> (bool, String) {
     let out = Command::new("sh").args(["-c", command]).output().unwrap();
     let text = [out.stdout, out.stderr].concat();
-    (
-        out.status.success(),
-        String::from_utf8_lossy(&text).into_owned(),
-    )
+    (out.status.success(), String::from_utf8_lossy_owned(text))
 }
 
 /// The same inside a named namespace.

@@ -93,7 +93,7 @@ impl Swarm {
         self.own.position.store(Arc::new(Position {
             homes: homes.iter().map(|node| node.peer.address).collect(),
             addresses,
-            round_trip: nearest.map(|link| link.round_trip).unwrap_or_default(),
+            round_trip: nearest.map_or_default(|link| link.round_trip),
             moves: former.moves.wrapping_add(has_moved.into()),
             opening_ttl: ttls.into_iter().min(),
         }));

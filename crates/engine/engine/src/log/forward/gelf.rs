@@ -151,10 +151,7 @@ fn fields(message: &Message, container: &Details) -> Map<String, Value> {
     set("_tag", json!(container.tag));
     set("_created", json!(container.created));
     for (name, value) in &container.attributes {
-        set(
-            &format!("_{}", name.strip_prefix('_').unwrap_or(name)),
-            json!(value),
-        );
+        set(&format!("_{}", name.trim_prefix('_')), json!(value));
     }
     fields
 }

@@ -33,7 +33,7 @@ impl Edition {
     fn new(directory: Directory, previous: Option<&Self>) -> Arc<Self> {
         Arc::new(Self {
             digest: directory.digest(),
-            previous: previous.map(|p| p.digest.clone()).unwrap_or_default(),
+            previous: previous.map_or_default(|p| p.digest.clone()),
             difference: directory.since(previous.map(|p| &p.directory)),
             directory,
         })

@@ -128,7 +128,7 @@ impl Contents {
             node: Some(node),
             managers: self.managers.clone(),
             network_bootstrap_keys: self.cluster.network_bootstrap_keys.clone(),
-            root_ca: root_ca.map(|ca| ca.ca_cert.clone()).unwrap_or_default(),
+            root_ca: root_ca.map_or_default(|ca| ca.ca_cert.clone()),
             directory,
             wants_readiness: false,
         }

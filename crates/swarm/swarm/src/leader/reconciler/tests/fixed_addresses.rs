@@ -158,7 +158,7 @@ fn impossible_addresses_are_refused() {
     let why = |value: &str| {
         let error = check(value, &|_| {});
         let prefix = "driver option pontoon.ip on network net: ";
-        error.strip_prefix(prefix).unwrap_or(&error).to_owned()
+        error.trim_prefix(prefix).to_owned()
     };
     let from = |first: &str| {
         let (prefix, last) = first.rsplit_once('.').unwrap();
