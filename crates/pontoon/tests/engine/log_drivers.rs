@@ -5,7 +5,8 @@ use std::os::unix::net::UnixListener;
 
 use crate::common::background::Background;
 use crate::common::{
-    Shell as _, TestLab, eventually_eq, skip_part_on_docker, start_daemon, wait_until,
+    Shell as _, TestLab, eventually_eq, skip_on_docker, skip_part_on_docker, start_daemon,
+    wait_until,
 };
 use lab::Host;
 
@@ -152,6 +153,51 @@ fn fluentd_gets_records_and_confirms_them() {
     for part in strings {
         assert!(text.contains(part), "{part}: {text:?}");
     }
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_running_container_with_options_that_are_now_refused_keeps_its_log_and_stops() {
+    if skip_on_docker("it edits Pontoon's database") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    let socket = h1.dir().join("fluentd.sock");
+    let listener = UnixListener::bind(&socket).unwrap();
+    let id = h1.ok(&format!(
+        "docker run -d --log-driver fluentd --log-opt fluentd-address=unix://{} --log-opt tag=OLD-TAG --stop-signal SIGWINCH \
+         busybox sh -c 'trap \"exit 7\" TERM; until [ -e /go ]; do sleep 0.1; done; echo hello; while sleep 0.1; do :; done'",
+        socket.display()
+    ));
+    h1.stop_daemon().unwrap();
+    let file = h1.dir().join("data/engine.redb");
+    let database = disk::Database::open(&file, disk::Options::default()).unwrap();
+    let table = disk::Table::new("containers");
+    let records = database.entries(table).unwrap().json::<serde_json::Value>();
+    let record = records.unwrap()[0].1.to_string();
+    let record = record.replace("OLD-TAG", "{{truncate .ContainerCreated 10}}");
+    let record: serde_json::Value = record.replace("SIGWINCH", "RTMIN-3").parse().unwrap();
+    database.set_json(table, &id, Some(&record)).unwrap();
+    drop(database);
+    start_daemon(&h1, &[]);
+
+    h1.ok(&format!("docker exec {id} touch /go"));
+    listener.set_nonblocking(true).unwrap();
+    let mut packet = vec![0; 4096];
+    wait_until(20, "the line arrives", || {
+        let accepted = listener.accept();
+        accepted.is_ok_and(|(mut stream, _)| stream.read(&mut packet).unwrap() > 0)
+    });
+    let text = String::from_utf8_lossy_owned(packet);
+    assert!(
+        text.contains("hello") && !text.contains("OLD-TAG"),
+        "{text:?}"
+    );
+    assert_eq!(
+        h1.ok(&format!("docker stop {id} >/dev/null && docker wait {id}")),
+        "7"
+    );
     lab.assert_clean();
 }
 

@@ -50,14 +50,12 @@ impl Engine {
     }
 
     /// The container's stop signal, and the seconds until SIGKILL.
-    pub(crate) fn stop_settings(&self, container: &Container) -> Result<(i32, i64)> {
+    pub(crate) fn stop_settings(&self, container: &Container) -> (i32, i64) {
         let default = self.inner.runtimes.config.load().defaults.stop_timeout;
         container.with(|record| {
-            let signal = match record.config.stop_signal.as_str() {
-                "" => signal::TERM,
-                name => signal::parse(name)?,
-            };
-            Ok((signal, record.config.stop_timeout.unwrap_or(default)))
+            // A stored name may be empty, or invalid by today's rules.
+            let signal = signal::parse(&record.config.stop_signal).unwrap_or(signal::TERM);
+            (signal, record.config.stop_timeout.unwrap_or(default))
         })
     }
 
@@ -67,7 +65,7 @@ impl Engine {
         signal: Option<&str>,
         timeout: Option<i64>,
     ) -> Result<()> {
-        let (own_signal, own_timeout) = self.stop_settings(container)?;
+        let (own_signal, own_timeout) = self.stop_settings(container);
         let signal = match signal.filter(|signal| !signal.is_empty()) {
             Some(signal) => signal::parse(signal)?,
             None => own_signal,

@@ -158,7 +158,13 @@ impl Engine {
         let changes = inner.logs.watch(&inner.data_dir(&id)).await?;
         let receiver = match driver {
             Some(driver) => {
-                let details = Details::new(&id, &record, Options::new(log), "{{.ID}}")?;
+                // A start refuses invalid options, but the container may have run since before an upgrade.
+                let details = |log| Details::new(&id, &record, Options::new(log), "{{.ID}}");
+                let defaults = LogConfig::default();
+                let details = details(log).or_else(|error| {
+                    tracing::warn!(id, %error, "sending the log with the default tag, and without labels and variables: recreate the container");
+                    details(&defaults)
+                })?;
                 Receiver::socket(driver, details)
             }
             None => Receiver::Plugin(inner.plugin_logs.add(container, &inner.data_dir(&id))),

@@ -174,7 +174,7 @@ impl Engine {
         let parent = cgroup::parent(host, &inner.config.cgroup_parent);
         let in_scope = cgroup::is_managed(parent);
         if in_scope {
-            let (signal, seconds) = self.stop_settings(container)?;
+            let (signal, seconds) = self.stop_settings(container);
             systemd::put_in_scope(&mut config, parent, &container.id, signal, seconds);
         }
         let bundle = inner.bundle(&container.id);

@@ -65,7 +65,7 @@ pub(crate) fn parse(text: &str) -> Result<i32> {
         digits
             .parse()
             .ok()
-            .filter(|n| (1..=30).contains(n) && !digits.starts_with('+'))
+            .filter(|n| (0..=30).contains(n) && !digits.starts_with('+'))
     };
     let named = NAMES.iter().find(|(known, _)| *known == name);
     named
@@ -102,6 +102,7 @@ mod tests {
             ("sigterm", Some(15)),
             ("SIGRTMIN+3", Some(37)),
             ("RTMAX-1", Some(63)),
+            ("RTMIN+0", Some(34)),
             ("0", None),
             ("65", None),
             ("NOPE", None),
