@@ -236,7 +236,7 @@ fn new_name(params: &Params) -> Result<String, Error> {
     Ok(reference.with_tag(params.text("tag"))?.tagged())
 }
 
-/// Is like [`new_name`] for a request that may leave the image without a name.
+/// Returns the [`new_name`] of a request that may leave the image without a name.
 pub fn optional_name(params: &Params) -> Result<String, Error> {
     match params.text("repo") {
         "" => Ok(String::new()),

@@ -33,7 +33,7 @@ impl Reference {
         Ok(Self::split(text))
     }
 
-    /// Is like [`Self::parse`], but also takes an image's id for a repository.
+    /// Checks a name as [`Self::parse`] does, or takes an image's id for a repository.
     pub fn parse_name_or_id(text: &str) -> Result<Self> {
         if is_id(text) {
             return Ok(Self::split(text));
@@ -63,7 +63,7 @@ impl Reference {
         Ok(self)
     }
 
-    /// Is like [`Self::with_tag`], but also takes a digest, which replaces both tag and digest.
+    /// Replaces the tag, or both tag and digest if `text` is a digest.
     pub fn with_tag_or_digest(mut self, text: &str) -> Result<Self> {
         if grammar::check_digest(text).is_err() {
             return self.with_tag(text);

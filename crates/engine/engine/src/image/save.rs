@@ -51,7 +51,7 @@ pub(crate) fn write(images: &Images, selected: &[Selected], out: &mut impl Write
     let mut tar = tar::Builder::new(out);
     let mut manifest = Vec::new();
     let mut index = Vec::new();
-    let mut repositories: BTreeMap<&str, BTreeMap<&str, String>> = BTreeMap::new();
+    let mut repositories: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
     let mut written = BTreeSet::new();
     for Selected { image, names } in selected {
         let file = image.parsed()?;
@@ -75,10 +75,14 @@ pub(crate) fn write(images: &Images, selected: &[Selected], out: &mut impl Write
         if names.is_empty() {
             index.push(descriptor.clone());
         }
-        for (repository, tag) in names.iter().filter_map(|name| name.rsplit_once(':')) {
+        for name in names {
+            let Reference {
+                repository, tag, ..
+            } = Reference::split(name);
+            let Some(tag) = tag else { continue };
             let mut descriptor = descriptor.clone();
             descriptor["annotations"] = json!({
-                "io.containerd.image.name": format!("{}:{tag}", canonical(repository)),
+                "io.containerd.image.name": canonical(name),
                 "org.opencontainers.image.ref.name": tag,
             });
             index.push(descriptor);

@@ -58,8 +58,11 @@ impl Engine {
                 && filters.selects_labels(&labels);
             let digests = images.digests(&image.id);
             if let Some(references) = &references {
+                // An image that has got another name is not selected by the digest of its pull.
+                let has_digest =
+                    names.is_empty() && digests.iter().any(|name| references.matches(name));
                 names.retain(|name| references.matches(name));
-                if names.is_empty() && !digests.iter().any(|name| references.matches(name)) {
+                if names.is_empty() && !has_digest {
                     continue;
                 }
             }

@@ -9,6 +9,8 @@ use crate::{Error, Result};
 
 /// Limit for the memory of the compiled expressions, in bytes.
 const SIZE_LIMIT: usize = 4 << 20;
+/// Limit for the bytes of all expressions together.
+const MAX_LENGTH: usize = 64 << 10;
 const POSIX_CLASSES: [&str; 14] = [
     "alnum", "alpha", "ascii", "blank", "cntrl", "digit", "graph", "lower", "print", "punct",
     "space", "upper", "word", "xdigit",
@@ -17,6 +19,10 @@ const POSIX_CLASSES: [&str; 14] = [
 /// Compiles expressions. The set matches a text if one of them matches a part of it.
 pub fn regexps(patterns: &[impl AsRef<str>]) -> Result<RegexSet> {
     let invalid = |why: String| Error::invalid(format!("invalid regular expression: {why}"));
+    let length: usize = patterns.iter().map(|pattern| pattern.as_ref().len()).sum();
+    if length > MAX_LENGTH {
+        return Err(invalid(format!("longer than {MAX_LENGTH} bytes")));
+    }
     let mut rewritten = Vec::new();
     for pattern in patterns {
         let pattern = pattern.as_ref();
@@ -171,6 +177,14 @@ fn take<'a>(rest: &mut &'a str, length: usize) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_expressions_are_refused() {
+        let half = "a".repeat(MAX_LENGTH / 2);
+        assert!(regexps(&[&half, &half]).is_ok());
+        let error = regexps(&[half.as_str(), &half, "a"]).unwrap_err();
+        assert!(error.message.contains("longer than"), "{error}");
+    }
 
     #[test]
     fn expressions_mean_what_they_mean_in_go() {
