@@ -43,10 +43,10 @@ fi
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload
 	if [ "$1" != 1 ]; then
-		if pontoon install --check; then
+		if ! systemctl is-active --quiet pontoon.service || pontoon install --check; then
 			systemctl try-restart pontoon.service
 		else
-			echo "The daemon was not restarted. Correct its settings, and run: systemctl restart pontoon" >&2
+			echo "The daemon was not restarted. Do what the error says, and run: systemctl restart pontoon" >&2
 		fi
 	elif [ -e /run/docker.pid ]; then
 		echo "Docker runs, so Pontoon has not started. To see how the host would move, run: pontoon migrate"

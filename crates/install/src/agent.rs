@@ -329,7 +329,7 @@ impl Agent {
         self.lock()?;
         if beside_docker::is_installed() {
             beside_docker::check().await?;
-            if host::runs_this_program(beside_docker::SERVICE) {
+            if beside_docker::is_current()? {
                 return Ok(Installed::Current);
             }
             return Ok(Installed::Program);

@@ -11,7 +11,7 @@ use subprocess::systemctl::{self, property};
 
 use super::files::{self, File, OWN_PROGRAM, PREFIX, PROGRAM};
 use super::steps::{self, Journal, Step, start};
-use super::versions::{check_installed, check_peer, installed_release, numbers};
+use super::versions::{check_installed, check_peer, installed_release, numbers, runs_this_program};
 use crate::protocol::{ApiCall, Membership, get, release};
 use crate::run::run;
 
@@ -129,21 +129,26 @@ fn program_and_units() -> Result<Vec<File>> {
     Ok(files)
 }
 
-/// Installs the service. A host that has it keeps its program and units, and gets only the settings and what is missing.
+/// Installs the service. A host on which it runs keeps its program and units, and gets only the settings and what is missing.
 pub(crate) fn join(membership: &Membership, report: fn(String)) -> Result<()> {
     let hosts = Vec::from_iter(membership.via.iter().map(String::as_str)).join(",");
     let mut wanted = vec![
         File::secret(PASSWORD, &format!("{}\n", membership.password)),
         File::text(HOSTS, format!("HOSTS={hosts}\n")),
     ];
-    let is_new = !is_installed();
+    let is_running = is_installed() && property(SERVICE, "ActiveState") == "active";
     let others = program_and_units()?.into_iter();
-    wanted.extend(others.filter(|file| is_new || !file.path.exists()));
+    wanted.extend(others.filter(|file| !is_running || !file.path.exists()));
     wanted.retain(|file| !file.is_in_place());
-    if wanted.is_empty() && property(SERVICE, "ActiveState") == "active" {
+    if wanted.is_empty() && is_running {
         return Ok(());
     }
     write_and_restart(wanted, report)
+}
+
+/// Whether the service runs this very program, with its units.
+pub(crate) fn is_current() -> Result<bool> {
+    Ok(runs_this_program(SERVICE) && program_and_units()?.iter().all(File::is_in_place))
 }
 
 /// Replaces the program and the units.

@@ -2,7 +2,7 @@
 //!
 //! A running cluster upgrades only from the release before. Stored data opens from every release.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use engine_types::pontoon::MeshHost;
 use engine_types::swarm;
 use engine_types::system::Info;
@@ -86,22 +86,24 @@ pub fn check_nodes(nodes: &[swarm::Node]) -> Result<()> {
 /// Fails if this host's daemon runs in a cluster that is too old for this program. Returns advice if the host may skip a release.
 pub async fn check_cluster() -> Result<Option<String>> {
     const STOP_ALL: &str = "a running cluster upgrades one release at a time (to skip one, stop Pontoon on all its hosts first)";
-    let Some(installed) = installed_release() else {
-        return Ok(None);
-    };
+    // A package's previous binary is gone by now, so only its daemon tells the release.
+    let installed = installed_release();
     // A request would make systemd start a daemon that is stopped.
     if !is_running() {
-        return Ok(reboot_advice(&installed));
+        return Ok(installed.as_deref().and_then(reboot_advice));
     }
     let daemon = api_client::local_daemon();
     let Ok(info) = get::<Info>(&daemon, "/info").await else {
-        ensure!(
-            !is_too_old(&installed),
-            "Pontoon {installed} does not say whether this host is in a cluster, which must not skip a release: stop pontoon.socket and pontoon.service first"
-        );
+        if let Some(installed) = installed.filter(|release| is_too_old(release)) {
+            bail!(
+                "Pontoon {installed} does not say whether this host is in a cluster, which must not skip a release: stop pontoon.socket and pontoon.service first"
+            );
+        }
         return Ok(None);
     };
-    let running = release(&info.server_version).unwrap_or(&installed);
+    let Some(running) = release(&info.server_version).or(installed.as_deref()) else {
+        return Ok(None);
+    };
     if has_peers(&daemon, &info).await {
         check_peer(running).context(STOP_ALL)?;
         // Without a quorum, the manager cannot tell. The upgrade may be what mends it.

@@ -8,7 +8,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use install::host::{self, Journal, Step};
 
 use crate::identity::VERSION;
-use crate::settings::dockerd::{unit_roots, unit_settings};
+use crate::settings::dockerd::{check_unit_settings, unit_roots};
 
 pub fn command() -> Command {
     let flag = |name| Arg::new(name).long(name).action(ArgAction::SetTrue);
@@ -33,13 +33,17 @@ pub fn command() -> Command {
                 .exclusive(true)
                 .help("Only write the files of a package into this folder"),
         )
-        .arg(flag("check").exclusive(true).help("Only check that this program accepts the service's flags and settings"))
+        .arg(flag("check").exclusive(true).help("Only check that this program accepts the service's flags and settings, and works beside the other hosts"))
         .arg(flag("roots").exclusive(true).help("Only print the data root and the exec root that the service has used"))
 }
 
 pub fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
     if matches.get_flag("check") {
-        return unit_settings().map(drop);
+        check_unit_settings()?;
+        if let Some(advice) = check_cluster()? {
+            say(advice);
+        }
+        return Ok(());
     }
     if matches.get_flag("roots") {
         for root in unit_roots() {

@@ -72,7 +72,7 @@ fn add_command() -> Command {
              Beside Docker, it installs this program as the service pontoon-mesh. Pontoon's engine gets the settings mesh and \
              mesh-password-file in its daemon.json, and is restarted. Neither dockerd nor a container is restarted. The command \
              then waits until the hosts reach each other. One host needs port 6783 open, for TCP and UDP; the others may be behind NAT.\n\n\
-             To add a host to a mesh, name one of its hosts too. Those that have Pontoon already keep their program: mesh upgrade replaces it.\n\n\
+             To add a host to a mesh, name one of its hosts too. Those on which Pontoon runs already keep their program: mesh upgrade replaces it.\n\n\
              Beside Docker, a host that was removed, cloned or restored from a snapshot stays out of the mesh until you name it here. If it has \
              containers on the mesh's networks, first remove those whose data is outdated, and add --readmit.",
         )

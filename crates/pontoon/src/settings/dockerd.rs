@@ -61,6 +61,17 @@ pub fn unit_settings() -> anyhow::Result<Settings> {
     settings.context("the daemon would not start with its present settings")
 }
 
+/// Checks the unit's settings, unless its flags have specifiers such as `%d`, which only systemd can expand.
+pub fn check_unit_settings() -> anyhow::Result<()> {
+    if unit::flags().iter().any(|flag| flag.contains('%')) {
+        println!(
+            "The settings are not checked, because a flag of the unit has a specifier of systemd's (%)"
+        );
+        return Ok(());
+    }
+    unit_settings().map(drop)
+}
+
 /// Also fails if the unit's daemon can be in no mesh.
 pub fn unit_mesh() -> anyhow::Result<MeshSettings> {
     let settings = unit_settings()?;

@@ -62,6 +62,10 @@ fn only_a_host_outside_a_cluster_skips_a_release() {
         refuse(&m1, &format!("/newer {command}"), "h2 (0.5.0)");
     }
     refuse(&m2, "/pontoon install", is_old);
+    // A package has its binary elsewhere, and asks like this.
+    m2.ok("mv /usr/local/bin/pontoon /usr/bin/");
+    refuse(&m2, "/pontoon install --check", is_old);
+    m2.ok("mv /usr/bin/pontoon /usr/local/bin/");
 
     h2.ok("docker swarm leave");
     h1.ok("docker swarm leave --force");

@@ -216,5 +216,16 @@ fn mesh_upgrade_finds_all_hosts_and_loses_no_packet() {
         "2"
     );
     assert_eq!(monitor.lost(), [""; 0]);
+
+    // A binary that was replaced by hand leaves the previous units.
+    let unit = "/etc/systemd/system/pontoon-mesh.service";
+    m2.ok(&format!("echo '# outdated' >>{unit}"));
+    m1.ok("HOME=/root /newer mesh upgrade");
+    m2.ok(&format!("! grep outdated {unit}"));
+
+    // A service that does not start cannot answer `mesh upgrade`.
+    m2.ok("systemctl stop pontoon-mesh.socket pontoon-mesh && rm /usr/local/bin/pontoon && install /bin/false /usr/local/bin/pontoon");
+    m1.ok(&format!("HOME=/root /newer mesh {add}"));
+    assert_eq!(m2.ok("stat -c %s /usr/local/bin/pontoon"), size);
     assert_clean(lab, &[&m1, &m2]);
 }
