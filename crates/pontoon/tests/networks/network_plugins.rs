@@ -638,3 +638,23 @@ fn a_refused_network_leaves_the_subnet_to_its_owner() {
     assert_eq!(bodies(&plugin.calls(), "IpamDriver.ReleasePool").len(), 1);
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn an_ipam_plugin_is_not_asked_for_the_ipv6_gateway_of_a_lan() {
+    if skip_on_docker("before 29, Docker asks for one") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (lab, h1) = lab_with_plugins(&dir);
+    let plugin = Plugin::start(&h1, &plugin_dir(&dir), "addresses");
+    h1.ok(&format!(
+        "docker network create -d macvlan -o parent=eth0 --ipam-driver {} --ipv4=false --ipv6 --subnet fd00:18::/64 lan",
+        plugin.name
+    ));
+    h1.ok("docker network rm lan");
+    plugin.wait_for("IpamDriver.ReleasePool", |_| true);
+    let methods = plugin.methods();
+    let is_about_an_address = |method: &String| method.ends_with("Address");
+    assert!(!methods.iter().any(is_about_an_address), "{methods:?}");
+    lab.assert_clean();
+}

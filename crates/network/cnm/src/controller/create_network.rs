@@ -193,7 +193,12 @@ async fn allocate_and_install(
     network: &mut Network,
 ) -> Result<()> {
     let avoid = reserved_subnets(context).await?;
-    let skip_gateway = plugin::skips_gateway(context, network).await?;
+    let (skips_v4, skips_v6) = plugin::skips_gateway(context, network).await?;
+    let needs_v6 = context
+        .state()
+        .driver(network)?
+        .needs_gateway_address(network, true);
+    let skip_gateway = (skips_v4, skips_v6 || !needs_v6);
     let given = plugin::request_pools(context, network, skip_gateway).await;
     let claimed = given.and_then(|()| context.state().claim_given_pools(network));
     if claimed.is_err() {

@@ -46,12 +46,12 @@ pub(crate) fn allocate_subnets(
 
 /// Keeps containers off the first address of a LAN whose gateway is unknown, because many routers have that address.
 fn reserve_first_addresses(network: &mut Network) {
-    for pool in network
-        .pools
-        .iter_mut()
-        .filter(|pool| pool.gateway.is_none())
-    {
-        if let Some(first) = pool.subnet.hosts().nth(1) {
+    for pool in &mut network.pools {
+        // An IPAM plugin decides itself which addresses are free.
+        if pool.gateway.is_none()
+            && pool.id.is_none()
+            && let Some(first) = pool.subnet.hosts().nth(1)
+        {
             pool.aux.entry("router".into()).or_insert(first);
         }
     }
