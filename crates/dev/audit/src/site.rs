@@ -243,7 +243,7 @@ impl Node {
         self.root.join(format!("proc/{}", container.state.pid))
     }
 
-    /// Lists the networks on which the host itself has an address. Older releases lack that route.
+    /// Lists the networks on which the host itself has an address.
     pub(crate) fn exposed(&self) -> impl Iterator<Item = &Network> {
         let own: Vec<Endpoint> = get(&self.host, "/pontoon/exposed").unwrap_or_default();
         self.networks

@@ -181,7 +181,7 @@ fn answers(site: &Site, routes: &Lines) -> (Lines, Lines) {
     }
     let registry = format!("{}:5000", site.lab.outside().addr);
     // Some keys are an object's id or its random subnet.
-    let id = Regex::new(r"[0-9a-z]{25,}|join-token\.\w+|\d[\d.]+/\d+").unwrap();
+    let id = Regex::new(r"(join-token\.)\w+|[0-9a-z]{25,}|\d[\d.]+/\d+").unwrap();
     let mut lines = Lines::new();
     let mut unanswered = routes.clone();
     for (name, client, version) in &clients {
@@ -213,7 +213,9 @@ fn answers(site: &Site, routes: &Lines) -> (Lines, Lines) {
             }
         }
     }
-    let without_ids = lines.iter().map(|line| id.replace_all(line, "ID").into());
+    let without_ids = lines
+        .iter()
+        .map(|line| id.replace_all(line, "${1}ID").into());
     (without_ids.collect(), unanswered)
 }
 

@@ -157,7 +157,7 @@ impl DockerEsp {
             add(&traffic.forged, 1);
             return None;
         };
-        let mut received = { &receiver.received }.lock();
+        let mut received = receiver.received.lock();
         if !received.insert(iv ^ sequence, sequence) {
             add(&traffic.repeated, 1);
             return None;

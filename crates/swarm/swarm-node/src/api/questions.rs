@@ -98,6 +98,6 @@ async fn ask_leader(manager: &Manager, node_id: &str) -> Option<Result<Paths, St
         Err(_) => return None,
     };
     Some(Err(format!(
-        "takes no requests of this manager, and cannot report otherwise while {outdated} runs Pontoon 0.6.0: finish the upgrade first"
+        "cannot report its readiness while {outdated} runs Pontoon 0.6.0: finish the upgrade first"
     )))
 }

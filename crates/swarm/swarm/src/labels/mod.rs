@@ -56,7 +56,7 @@ fn is_internal(name: &str) -> bool {
     names.contains(&name) || name.starts_with(JOIN_TOKEN)
 }
 
-/// Removes these labels, which the Engine API does not show.
+/// Removes the internal labels, which the Engine API does not show.
 pub fn hide(labels: &mut Labels) {
     labels.retain(|name, _| !is_internal(name));
 }
