@@ -52,8 +52,16 @@ impl Value for IpAddr {
 }
 
 impl Value for IpNet {
+    /// Reads IPv4 octets with leading zeros as decimal, because stored networks may have them.
     fn parse(text: &str) -> Option<Self> {
-        text.parse().ok()
+        let (address, length) = text.split_once('/')?;
+        if address.contains(':') || address.contains('+') {
+            return text.parse().ok();
+        }
+        let octets = address.split('.').map(|octet| octet.parse().ok());
+        let octets: Vec<u8> = octets.collect::<Option<_>>()?;
+        let address = IpAddr::from(<[u8; 4]>::try_from(octets).ok()?);
+        format!("{address}/{length}").parse().ok()
     }
 }
 
