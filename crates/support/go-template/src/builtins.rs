@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use encodings::percent;
 
-use crate::Result;
+use crate::error::Result;
 use crate::output::written;
 use crate::printf::{check_printable, printf};
 use crate::value::Value::{self, Bool, Int, List, Map, Missing, Text};

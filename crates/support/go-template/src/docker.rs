@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use serde_json::json;
 
 use crate::builtins::position;
+use crate::dialect::Dialect;
+use crate::error::Result;
+use crate::limits::{MAX_WORK, STEP};
 use crate::output::written;
 use crate::value::Value::{self, Bool, Int, List, Map, Text};
 use crate::value::wrong_arguments;
-use crate::{Dialect, MAX_WORK, Result, STEP};
-
-pub(crate) const LOG_TAG_FUNCTIONS: [&str; 8] = [
-    "join", "json", "lower", "pad", "split", "title", "truncate", "upper",
-];
 
 pub(crate) fn call(dialect: Dialect<'_>, name: &str, arguments: &[Value]) -> Result<Value> {
     match (dialect, name, arguments) {

@@ -2,10 +2,13 @@
 
 use std::mem;
 
+use crate::dialect::Dialect;
+use crate::error::Result;
+use crate::limits::{MAX_DEPTH, MAX_WORK, STEP};
 use crate::output::Output;
 use crate::tree::{Action, Branch, Call, Expression, Node, Template};
 use crate::value::Value;
-use crate::{Dialect, MAX_DEPTH, MAX_WORK, Result, STEP, builtins, docker};
+use crate::{builtins, docker};
 
 pub(crate) fn run(template: &Template<'_>, dialect: Dialect<'_>, data: &Value) -> Result<String> {
     let mut interpreter = Interpreter {

@@ -1,7 +1,8 @@
 //! Text that cannot grow past the limit.
 
+use crate::error::Result;
+use crate::limits::MAX_TEXT;
 use crate::value::Value;
-use crate::{MAX_TEXT, Result};
 
 #[derive(Default)]
 pub(crate) struct Output(String);

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::mem;
 
+use crate::dialect::Dialect;
+use crate::error::Result;
+use crate::limits::{MAX_DEPTH, MAX_SOURCE, MAX_VARIABLES};
 use crate::scanner::Scanner;
 use crate::tree::{Action, Branch, Call, Expression, Node, Template};
 use crate::value::Value;
-use crate::{Dialect, MAX_DEPTH, MAX_SOURCE, MAX_VARIABLES, Result};
 
 pub(crate) fn parse<'a>(source: &'a str, dialect: Dialect<'a>) -> Result<Template<'a>> {
     let name = dialect.name();

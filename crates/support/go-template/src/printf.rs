@@ -9,7 +9,7 @@
 //!
 //! Where Go would print a complaint such as `%!d(string=1)`, this fails.
 
-use crate::Result;
+use crate::error::Result;
 use crate::output::{Output, written};
 use crate::value::Value::{self, Bool, Int, List, Map, Text};
 

@@ -2,7 +2,7 @@
 
 use std::str::Chars;
 
-use crate::Result;
+use crate::error::Result;
 
 const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 

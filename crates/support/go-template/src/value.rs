@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::Result;
+use crate::error::Result;
 
 /// A value of one of the Go types that Docker gives to templates. Cloning it is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]

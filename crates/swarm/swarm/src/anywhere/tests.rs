@@ -119,7 +119,7 @@ async fn every_node_needs_a_key_of_its_own() {
     let swarm = Swarm::new().await;
     swarm.session("a", Some(1), HOME).await.unwrap();
     swarm.session("b", None, HOME).await.unwrap();
-    assert_refused(swarm.switch(Some(Phase::Standby)).await, "Pontoon: b.");
+    assert_refused(swarm.switch(Some(Phase::Standby)).await, "run Docker: b.");
     swarm.session("b", Some(1), HOME).await.unwrap();
     assert_refused(swarm.switch(Some(Phase::Standby)).await, "b and a have");
     swarm.session("b", Some(2), HOME).await.unwrap();
