@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 use std::fs::{File, OpenOptions};
-use std::io;
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, Read as _, Seek as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use parking_lot::RwLock;
@@ -182,16 +182,13 @@ impl Entries {
 
 fn open_redb(path: &Path, options: Options) -> Result<redb::Database, Problem> {
     check_root(path)?;
-    let lock = |file| file::Allocated::lock(file, options.synced);
     if path.symlink_metadata().map_err(|error| error.kind()).err() != Some(io::ErrorKind::NotFound)
     {
-        let file = open_private(path)?;
-        refuse_empty(&file)?;
-        return on_backend(lock(file)?, options);
+        return open_existing(open_private(path)?, options);
     }
     // A new file gets its name once it is whole: redb refuses one that a crash has left half made.
     let unnamed = path.with_added_extension("creating");
-    let storage = lock(open_private(&unnamed)?)?;
+    let storage = file::Allocated::lock(open_private(&unnamed)?, options.synced)?;
     redb::StorageBackend::set_len(&storage, 0)?;
     let redb = on_backend(storage, options)?;
     if path.exists() {
@@ -199,6 +196,27 @@ fn open_redb(path: &Path, options: Options) -> Result<redb::Database, Problem> {
     }
     rename(&unnamed, path, Survives::PowerCut)?;
     Ok(redb)
+}
+
+fn open_existing(file: File, options: Options) -> Result<redb::Database, Problem> {
+    refuse_empty(&file)?;
+    let storage = file::Allocated::lock(file.try_clone()?, options.synced)?;
+    let header = read_header(&file)?;
+    let opened = on_backend(storage, options);
+    // After a crash, redb rewrites the header before it verifies the rest.
+    if matches!(opened, Err(Problem::Damaged(_))) && read_header(&file)? != header {
+        file.write_all_at(&header, 0)?;
+        file.sync_data()?;
+    }
+    opened
+}
+
+/// Reads the first bytes. Every commit changes them, and leaves the pages of the commit before it alone.
+pub(crate) fn read_header(mut file: &File) -> io::Result<Vec<u8>> {
+    let mut header = Vec::new();
+    file.rewind()?;
+    file.take(512).read_to_end(&mut header)?;
+    Ok(header)
 }
 
 fn on_backend(

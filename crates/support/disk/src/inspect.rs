@@ -1,31 +1,30 @@
 //! Checks a database without locking or changing its file.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::Read as _;
 use std::path::Path;
 
 use redb::StorageBackend as _;
 use redb::backends::InMemoryBackend;
 
-use crate::database::refuse_empty;
+use crate::database::{read_header, refuse_empty};
 use crate::error::{Problem, panic_is_damage};
 
 const MAX_SIZE: u64 = 256 << 20;
 const CHUNK: usize = 1 << 20;
-/// Every commit changes these first bytes, and leaves the pages of the commit before it alone.
-const HEADER: u64 = 512;
 
 /// Verifies the checksums of a copy in memory. Returns `false` if there is no verdict, because the
 /// file is too large or is written all the time.
 pub fn inspect(path: &Path) -> Result<bool, Problem> {
-    refuse_empty(&File::open(path)?)?;
+    let file = File::open(path)?;
+    refuse_empty(&file)?;
     for _ in 0..3 {
         if path.metadata()?.len() > MAX_SIZE {
             break;
         }
-        let before = header(path)?;
+        let before = read_header(&file)?;
         let copy = copy(path)?;
-        if header(path)? == before {
+        if read_header(&file)? == before {
             return panic_is_damage(|| {
                 let mut builder = redb::Builder::new();
                 builder.set_cache_size(CHUNK);
@@ -36,12 +35,6 @@ pub fn inspect(path: &Path) -> Result<bool, Problem> {
         }
     }
     Ok(false)
-}
-
-fn header(path: &Path) -> io::Result<Vec<u8>> {
-    let mut header = Vec::new();
-    File::open(path)?.take(HEADER).read_to_end(&mut header)?;
-    Ok(header)
 }
 
 fn copy(path: &Path) -> Result<InMemoryBackend, redb::BackendError> {
