@@ -106,6 +106,15 @@ pub(super) fn translate(text: &str, machine: &Machine<'_>) -> Result<Option<Valu
         {
             continue;
         }
+        // Runtimes skip the names that they do not know, which would leave the call allowed.
+        let is_foreign = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+        if call.action != "SCMP_ACT_ALLOW"
+            && let Some(name) = names.iter().find(|name| name.contains(is_foreign))
+        {
+            return Err(invalid(&format!(
+                "{name:?} is not the name of a system call"
+            )));
+        }
         let mut rule = json!({"names": names, "action": call.action});
         if let Some(errno) = call.errno {
             rule["errnoRet"] = json!(errno);
@@ -259,6 +268,7 @@ mod tests {
             json!([1]),
             json!(null),
             json!({"spec": {"defaultAction": "SCMP_ACT_ERRNO"}}),
+            json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": ["mkdir "], "action": "SCMP_ACT_ERRNO"}]}),
             json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"name": "a", "names": ["b"], "action": "SCMP_ACT_ALLOW"}]}),
             json!({"defaultAction": "SCMP_ACT_ALLOW", "architectures": ["a"], "archMap": [{"architecture": "b"}]}),
         ] {
