@@ -249,7 +249,7 @@ pub async fn follow_named(node: Arc<Node>, host: String) {
     let mut backoff = RETRY;
     loop {
         let followed = async {
-            let addresses = lookup_host(&host)
+            let addresses = lookup_host(host_port::split(&host)?)
                 .await
                 .context("cannot resolve its name")?;
             let mut failed = anyhow::anyhow!("its name has no address");

@@ -72,7 +72,8 @@ async fn is_in_use(secret: &Secret, hosts: &[String]) -> Result<bool> {
     let tls = Tls::new(secret)?;
     let mut addresses = Vec::new();
     for host in hosts {
-        addresses.extend(lookup_host(host).await.into_iter().flatten());
+        let found = lookup_host(host_port::split(host)?).await;
+        addresses.extend(found.into_iter().flatten());
     }
     let connect = |address| Connection::connect(address, &tls);
     let attempts = join_all(addresses.into_iter().map(connect)).await;
