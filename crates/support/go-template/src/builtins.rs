@@ -29,6 +29,11 @@ pub(crate) fn call(name: &str, arguments: &[Value]) -> Result<Value> {
         ("len", [Text(text)]) => Int(text.len() as i64),
         ("len", [List(items)]) => Int(items.len() as i64),
         ("len", [Map(entries)]) => Int(entries.len() as i64),
+        ("index", [value]) if !matches!(value, Missing) => value.clone(),
+        ("index", [Text(text), index]) => {
+            let byte = text.as_bytes().get(position(index)?);
+            Int((*byte.ok_or("index out of range")?).into())
+        }
         ("index", [Map(entries), Text(key)]) => Text(entries.get(key).cloned().unwrap_or_default()),
         ("index", [List(items), index]) => {
             let item = items.get(position(index)?).ok_or("index out of range")?;

@@ -76,6 +76,7 @@ fn functions_give_the_results_of_go() {
         {{and 1 0 .Nope}} {{or 0 "a" .Nope}} {{"b" | or ""}} {{not .Args}} => 0 a b false
         {{lt 1 2}} {{le "b" "a"}} {{gt 1 1}} {{ge 1 1}} {{ne true false}} => true false false true true
         {{index .Labels "tier"}}|{{index .Labels "none"}}|{{index .Args 2}} => front||c
+        {{index .Labels.tier}} {{index "abc" 1}} => front 98
         {{len "é"}} {{len .Labels}} {{slice "abcd" 1 3}} {{slice .Args 1}} => 2 2 bc [b c]
         {{print 1 2 "a" 3 .Args}} {{println 1 "a" | len}} => 1 2a3 [a b c] 4
         {{printf "%3s|%-3s|%03s|%.2s|%s|%%" "é" "a" .Slot "éèa" .Args}} =>   é|a  |001|éè|[a b c]|%
