@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
-use rustls::pki_types::PrivateKeyDer;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use crate::files::{certificates, in_file};
@@ -31,7 +32,25 @@ pub(crate) fn read_identity(
 ) -> Result<Arc<SingleCertAndKey>, String> {
     let chain = certificates(certificate)?;
     let private = PrivateKeyDer::from_pem_file(key).map_err(in_file(key))?;
-    crate::identity(chain, certificate, private).map_err(in_file(key))
+    identity(chain, certificate, private).map_err(in_file(key))
+}
+
+/// Pairs a key with a certificate of any version, and checks that they belong together. Errors name
+/// `file`, from which the chain was read.
+pub fn identity(
+    chain: Vec<CertificateDer<'static>>,
+    file: &Path,
+    key: PrivateKeyDer<'static>,
+) -> Result<Arc<SingleCertAndKey>, String> {
+    let private = default_provider().key_provider.load_private_key(key);
+    let private = private.map_err(|error| error.to_string())?;
+    let own = chain.first().ok_or("it has no certificate")?;
+    let (_, own) = x509_parser::parse_x509_certificate(own).map_err(in_file(file))?;
+    let public = private.public_key();
+    if public.is_some_and(|public| *public != *own.public_key().raw) {
+        return Err(format!("it is not the key of {}", file.display()));
+    }
+    Ok(Arc::new(CertifiedKey::new(chain, private).into()))
 }
 
 impl ResolvesClientCert for Identities {

@@ -26,13 +26,10 @@ use std::sync::Arc;
 
 use rustls::ClientConfig;
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 pub use crate::clients::Clients;
-use crate::files::in_file;
-pub use crate::identities::Identities;
 use crate::identities::read_identity;
+pub use crate::identities::{Identities, identity};
 pub use crate::refusal::why_refused;
 pub use crate::servers::Servers;
 use crate::servers::Verifier;
@@ -51,22 +48,4 @@ pub fn client(servers: &Servers, own: Option<(&Path, &Path)>) -> Result<ClientCo
         return Ok(builder.with_no_client_auth());
     };
     Ok(builder.with_client_cert_resolver(read_identity(certificate, key)?))
-}
-
-/// Pairs a key with a certificate of any version, and checks that they belong together. Errors name
-/// `file`, from which the chain was read.
-pub fn identity(
-    chain: Vec<CertificateDer<'static>>,
-    file: &Path,
-    key: PrivateKeyDer<'static>,
-) -> Result<Arc<SingleCertAndKey>, String> {
-    let private = default_provider().key_provider.load_private_key(key);
-    let private = private.map_err(|error| error.to_string())?;
-    let own = chain.first().ok_or("it has no certificate")?;
-    let (_, own) = x509_parser::parse_x509_certificate(own).map_err(in_file(file))?;
-    let public = private.public_key();
-    if public.is_some_and(|public| *public != *own.public_key().raw) {
-        return Err(format!("it is not the key of {}", file.display()));
-    }
-    Ok(Arc::new(CertifiedKey::new(chain, private).into()))
 }

@@ -10,6 +10,7 @@
 //! In a swarm or mesh, an SPI consists of the numbers of the receiver and the sender. A packet for another host is passed on to that host as
 //! it is, if its sender is a peer, too.
 
+mod outcome;
 mod overlay;
 mod swarm;
 
@@ -25,7 +26,7 @@ use crate::checksum::Sum;
 use crate::config::{self, KeyKind, Status};
 use crate::counter::Counters;
 use crate::endpoints::Route;
-use crate::esp::{Esp, IPV4, Marks, Opened};
+use crate::esp::{Esp, IPV4, Marks};
 use crate::fragment;
 use crate::gso::{Checksums, segments};
 use crate::layout::{UDP, number};
@@ -34,6 +35,7 @@ use crate::peer::{Peer, Reason};
 use crate::sys::fresh_random;
 use crate::waiting::{Origin, Packet, Waiting};
 use crate::wire::{Endpoint, Io};
+use outcome::Outcome;
 use overlay::Overlay;
 pub use swarm::{Swarm, TICK};
 
@@ -60,15 +62,6 @@ pub struct EspUdp {
 enum Protocol {
     Overlay(Overlay),
     Swarm(Box<Swarm>),
-}
-
-/// The outcome of a packet.
-#[derive(Default)]
-pub struct Outcome {
-    /// Data for the device.
-    pub data: Option<Opened>,
-    /// Packets that wait for the sender can leave now.
-    pub opens_way: bool,
 }
 
 /// How a packet of the device is sent.

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 
-use super::Outcome;
+use super::outcome::Outcome;
 use crate::config::{self, KeyKind, KeyStatus, Status};
 use crate::counter::Counters;
 use crate::esp::{self, Esp, Opened};

@@ -7,7 +7,7 @@ use crate::config::KeyKind;
 use crate::device;
 use crate::endpoints::Route;
 use crate::esp::{self, Marks};
-use crate::esp_udp::Outcome;
+use crate::esp_udp::outcome::Outcome;
 use crate::host_key::HostKey;
 use crate::local::is_underlay;
 use crate::member::message::{Answer, Message, Ping, Probe};
