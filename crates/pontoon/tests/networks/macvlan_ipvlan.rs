@@ -112,7 +112,13 @@ fn containers_follow_the_lans_ipv6_router() {
             let routes = h1.ok("docker exec c1 ip -6 route | grep default");
             let is_advertised = |route: &str| route.starts_with("default via fe80:");
             assert!(routes.lines().all(is_advertised), "{routes}");
-            h1.ok("docker rm -f c1 && docker network rm lan");
+            // A bridge whose name comes first is the gateway, for as long as it is connected.
+            let way_out = format!("docker exec c1 ip route get {BEYOND}");
+            h1.ok("docker network create --ipv6 b6 && docker network connect b6 c1");
+            assert!(h1.ok(&way_out).contains("dev eth1"));
+            h1.ok("docker network disconnect b6 c1");
+            assert!(can_ping(&h1, "c1", BEYOND));
+            h1.ok("docker rm -f c1 && docker network rm lan b6");
             router.ok(&format!("ip addr del {own} dev eth0"));
         }
     }

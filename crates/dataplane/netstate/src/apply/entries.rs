@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rustix::io::Errno;
 
+use ipnet::Ipv6Net;
+
 use super::batch::Batch;
 use crate::desired::Change;
 use crate::error::Error;
@@ -183,6 +185,7 @@ impl Batch<'_> {
             .collect();
         let mut dumped_families = BTreeSet::new();
         let mut routes = BTreeMap::new();
+        let mut has_only_advertised_defaults = false;
         let mut replace = Vec::new();
         let mut messages = Vec::new();
         for (row, link) in existing {
@@ -199,6 +202,12 @@ impl Batch<'_> {
                             .rtnetlink
                             .dump(route::dump_family(dst))
                             .map_err(|nack| Error::refused("look up", row, &nack))?;
+                        if dst.addr().is_ipv6() {
+                            let defaults = replies
+                                .iter()
+                                .filter_map(|(_, body)| route::is_default_advertised(body));
+                            has_only_advertised_defaults = defaults.min() == Some(true);
+                        }
                         for (kind, body) in replies {
                             if let Some(seen) = entry::parse(kind, &body, ns, &names) {
                                 routes.entry(seen.row.key()).or_insert(seen);
@@ -209,6 +218,15 @@ impl Batch<'_> {
                         Some(seen) if entry::matches(row, &seen.row) => continue,
                         _ if self.desired.is_self_managed(ns) => continue,
                         Some(seen) if seen.ours => {}
+                        _ if let Row::Route(route) = row
+                            && has_only_advertised_defaults
+                            && route.dst == Ipv6Net::default().into()
+                            && route.table.is_none() =>
+                        {
+                            messages.push(route::add_preferred(route, *index));
+                            replace.push(*row);
+                            continue;
+                        }
                         _ => {
                             let error = Error::new(
                                 format!("cannot add {row}"),

@@ -21,6 +21,7 @@ const RTA_PRIORITY: u16 = 6;
 const RTA_PREFSRC: u16 = 7;
 const RTA_TABLE: u16 = 15;
 const RTA_VIA: u16 = 18;
+const RTA_PREF: u16 = 20;
 const RTA_NH_ID: u16 = 30;
 
 const RTN_UNICAST: u8 = 1;
@@ -54,6 +55,21 @@ pub fn via_link(route: &Route, index: u32, kind: u16, flags: u16) -> Msg {
     let mut msg = message(fixed, route.dst, table, route.via, kind, flags);
     msg.u32(RTA_OIF, index);
     msg
+}
+
+/// Adds an IPv6 default route in front of an advertised one, which stays for the time after it.
+pub fn add_preferred(route: &Route, index: u32) -> Msg {
+    const HIGH: u8 = 1;
+    let mut msg = via_link(route, index, RTM_NEWROUTE, wire::CREATE);
+    msg.u8(RTA_PREF, HIGH);
+    msg
+}
+
+/// Whether a router has advertised a default route. `None` for other routes.
+pub fn is_default_advertised(body: &[u8]) -> Option<bool> {
+    const RTPROT_RA: u8 = 9;
+    let [_, prefix, _, _, table, protocol, ..] = *body.first_chunk::<RTMSG>()?;
+    (prefix == 0 && u32::from(table) == MAIN_TABLE).then_some(protocol == RTPROT_RA)
 }
 
 /// Adds a route with the protocol of `ip route`, so that it does not count as ours.
