@@ -74,6 +74,7 @@ pub use engine::Engine;
 pub use events::Events;
 pub use image_commands::transfer::Progress;
 pub use log::config::check_log;
+pub use log::details::check_log_details;
 pub use log::reader::LogOptions;
 pub use metrics::{Action, BUCKETS, Histogram, Metrics};
 pub use model::log_drivers::{LOG_DRIVERS, is_log_plugin};

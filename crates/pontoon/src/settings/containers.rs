@@ -98,6 +98,7 @@ fn log(options: &Options) -> Result<LogConfig> {
         );
     }
     engine::check_log(&log).context("failed to set log opts")?;
+    engine::check_log_details(&log).context("failed to set log opts")?;
     Ok(log)
 }
 

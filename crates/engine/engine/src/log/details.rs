@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use encodings::percent;
+use engine_types::container::LogConfig;
 use engine_types::id::short;
 use engine_types::syntax::regexps;
 use engine_types::{Error, Result};
 use go_template::{Dialect, Value};
 
+use crate::model::log_drivers::is_log_plugin;
 use crate::model::log_options::Options;
 use crate::model::record::Record;
 
@@ -117,6 +119,16 @@ fn time(text: &str) -> Value {
     Value::Opaque(printed.map(Into::into))
 }
 
+/// Checks the tag and the regular expressions of the daemon's default options, as far as that works without a container.
+pub fn check_log_details(log: &LogConfig) -> Result<()> {
+    if log.r#type == "none" || is_log_plugin(&log.r#type) {
+        return Ok(());
+    }
+    let options = Options::new(log);
+    attributes(&Record::default(), options)?;
+    go_template::check(options.text("tag"), Dialect::LogTag).map_err(Error::invalid)
+}
+
 fn hostname() -> String {
     let uname = rustix::system::uname();
     uname.nodename().to_string_lossy().into_owned()
@@ -150,8 +162,6 @@ fn select(
 
 #[cfg(test)]
 mod tests {
-    use engine_types::container::LogConfig;
-
     use super::*;
 
     fn details(options: &[(&str, &str)]) -> Result<Details> {
@@ -204,6 +214,20 @@ mod tests {
         ] {
             assert!(details(&[("tag", template)]).is_err(), "{template}");
         }
+    }
+
+    #[test]
+    fn defaults_are_checked_without_a_container() {
+        let check = |name: &str, value: &str| {
+            check_log_details(&LogConfig {
+                r#type: "json-file".into(),
+                config: Some([(name.to_owned(), value.to_owned())].into()),
+            })
+        };
+        assert!(check("tag", "{{index .ContainerArgs 1}}").is_ok());
+        assert!(check("tag", "{{.Name").is_err());
+        assert!(check("labels-regex", "(?x)a").is_err());
+        assert!(check("env-regex", "(").is_err());
     }
 
     #[test]
