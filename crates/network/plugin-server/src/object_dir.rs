@@ -25,17 +25,15 @@ impl<T: Record> ObjectDir<T> {
         })
     }
 
-    /// Reads all objects. A file that cannot be read is skipped with a warning, so that it does not affect the others.
+    /// Reads all objects. Fails if a file cannot be read: without its record, an address would be given out twice.
     pub fn all(&self) -> Result<Vec<T>> {
         let mut all = Vec::new();
         for path in record_files(&self.dir)? {
             let read = fs::read(&path).and_then(|text| Ok(json::decode(&text)?));
-            match read {
-                Ok(object) => all.push(object),
-                Err(error) => {
-                    tracing::warn!(path = %path.display(), %error, "skipping a file that cannot be read");
-                }
-            }
+            let advice = "restore it from a backup, or remove it and recreate the container or network that it names";
+            all.push(
+                read.map_err(|e| Error::system(format!("read {}: {e}: {advice}", path.display())))?,
+            );
         }
         Ok(all)
     }

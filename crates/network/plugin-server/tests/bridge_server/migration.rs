@@ -199,6 +199,17 @@ async fn failed_start() -> String {
 }
 
 #[lab::test(full)]
+fn a_damaged_lease_is_not_taken_for_a_free_address() {
+    isolated(async || {
+        let file = "/mnt/data/addresses/10.44.0.0-24-10.44.0.2.json";
+        write(file, "", "");
+        let error = failed_start().await;
+        assert!(error.contains(file), "{error}");
+        assert_eq!(fs::read(file).unwrap(), b"");
+    });
+}
+
+#[lab::test(full)]
 fn an_interrupted_migration_loses_nothing() {
     isolated(async || {
         run_earlier_release(WITH_NUMBER).await;
