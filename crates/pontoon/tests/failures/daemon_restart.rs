@@ -185,11 +185,22 @@ fn swarm_state_that_cannot_be_read_is_kept() {
     assert_eq!(state(), "active");
     assert_eq!(node_id(&h1), id);
 
+    h1.ok("echo s3cret | docker secret create s - && docker service create -d --name sv --secret s -p 8081:80 busybox sleep 1d");
+    wait_for_replicas(60, &h1, "sv", "1/1");
+    let task = pid(&h1, &h1.ok("docker ps -q"));
+    run(&h1, "own", "--label com.docker.swarm.task.id=copied");
     h1.stop_daemon().unwrap();
     std::fs::write(&path, &intact[..intact.len() / 2]).unwrap();
     h1.restart_daemon().unwrap();
     h1.ok("docker swarm leave --force");
     assert_eq!(state(), "inactive");
+    assert_eq!(h1.ok("docker ps -a --format '{{.Names}}'"), "own");
+    assert_eq!(h1.ok("docker network ls -q -f scope=swarm"), "");
+    let secrets = h1.dir().join("exec/swarm");
+    h1.ok(&format!(
+        "! test -e /proc/{task} && ! grep -rs s3cret {}",
+        secrets.display()
+    ));
     swarm_init(&h1);
     h1.ok("docker swarm leave --force");
 }

@@ -7,6 +7,7 @@ use tracing::{info, warn};
 use crate::errors;
 use crate::node::{Cluster, LocalNode, Member};
 use crate::state_file;
+use crate::tasks::leftovers;
 
 impl Cluster {
     pub async fn leave(&self, force: bool) -> Result<()> {
@@ -18,19 +19,12 @@ impl Cluster {
             }
             let networks = node.local_swarm_networks().await;
             member.agent.clone().stop(true).await;
-            if let Err(e) = node.networks.set_ingress(None).await {
-                warn!(error = %e, "cannot leave the ingress network");
-            }
-            node.disconnect_all(&networks).await;
+            node.leave_networks(&networks).await;
             node.anywhere.leave_gossip().await;
             if let Some(manager) = member.manager.get() {
                 manager.leave().await;
             }
-            for network in networks {
-                if let Err(e) = node.networks.forget_shared_network(&network).await {
-                    warn!(network, error = %e, "cannot remove swarm network from this node");
-                }
-            }
+            node.forget_networks(&networks).await;
             node.networks.set_control_plane(Scope::Swarm, None);
             node.anywhere.stop().await;
         } else if node.abort_join() {
@@ -40,8 +34,13 @@ impl Cluster {
                 (false, _) => return Err(errors::not_in_swarm()),
                 (true, false) if node.is_locked() => return Err(errors::must_unlock_to_leave()),
                 (true, false) => return Err(errors::membership_not_resumed()),
-                (true, true) => node.anywhere.stop().await,
+                (true, true) => {}
             }
+            let networks = node.local_swarm_networks().await;
+            leftovers::remove(&node.engine, &node.config.exec_root).await?;
+            node.leave_networks(&networks).await;
+            node.forget_networks(&networks).await;
+            node.anywhere.stop().await;
         }
         node.set_inactive(String::new());
         node.config.stand_in.relieve().await;
@@ -78,6 +77,21 @@ impl Cluster {
 }
 
 impl LocalNode {
+    async fn leave_networks(&self, networks: &[String]) {
+        if let Err(e) = self.networks.set_ingress(None).await {
+            warn!(error = %e, "cannot leave the ingress network");
+        }
+        self.disconnect_all(networks).await;
+    }
+
+    async fn forget_networks(&self, networks: &[String]) {
+        for network in networks {
+            if let Err(e) = self.networks.forget_shared_network(network).await {
+                warn!(network, error = %e, "cannot remove swarm network from this node");
+            }
+        }
+    }
+
     /// Stops agent and manager. Tasks keep running.
     pub async fn stop_member(&self, member: &Member) {
         member.agent.clone().stop(false).await;

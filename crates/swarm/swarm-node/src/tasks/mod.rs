@@ -10,6 +10,7 @@ mod context;
 mod drain;
 mod executor;
 mod image;
+pub mod leftovers;
 mod logs;
 mod questions;
 mod secret_files;
