@@ -116,7 +116,7 @@ slow-links-test:
 UPGRADE_TESTS := test(/^(docs::last_manual|interface|rolling_upgrade|plugin_upgrade|keeps_docker::upgrade)::|_the_last_release_|^fixtures::.*_opens/)
 upgrade-test:
 	@scripts/setup full
-	scripts/with-release $(LAST_RELEASE) '$(UPGRADE_TESTS)$(ONLY:%= & test(%))'
+	scripts/with-release $(LAST_RELEASE) '$(UPGRADE_TESTS) & test(/$(or $(ONLY),.)/)'
 
 fixtures:
 	@scripts/setup full
