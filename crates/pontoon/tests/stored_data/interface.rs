@@ -18,9 +18,10 @@ use crate::site::{BUSYBOX, SERVER, Sharing, Site, fetches};
 type Lines = BTreeSet<String>;
 
 /// The GET routes that no client in the lab's swarm can use. Any other has to answer.
-const UNANSWERED: [&str; 4] = [
+const UNANSWERED: [&str; 5] = [
     "/containers/{id}/attach/ws",
     "/images/search",
+    "/plugins/privileges",
     "/plugins/{*name}",
     "/pontoon/inventory",
 ];
@@ -139,7 +140,7 @@ fn routes_of_release() -> Lines {
 /// Fills a site, and adds objects that only show in answers.
 fn populated(sharing: Sharing, program: &Path) -> (Site, Registry) {
     let mut site = Site::new(sharing);
-    site.more_flags = "--metrics-addr=127.0.0.1:9323 --swarm-endpoint=unix://DIR/all.sock";
+    site.more_flags = "--metrics-addr=127.0.0.1:9323 --swarm-endpoint=unix://DIR/all.sock --insecure-registry=127.0.0.0/8";
     site.on_both(site.starter(program));
     site.fill();
     let [h1, h2] = &site.hosts;

@@ -39,7 +39,9 @@ fn run_page(page: &str) {
     });
     let mut reader = Reader::default();
     reader.read(page, &parts);
-    reader.end_lab();
+    let lab = reader.lab.take().unwrap();
+    lab.without_audit("a page may end with links that its reader has added")
+        .assert_clean();
 }
 
 #[test]
