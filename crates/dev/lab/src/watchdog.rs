@@ -72,7 +72,12 @@ fn print_stacks(owner: &str, pid: u32) {
     let pid = pid.to_string();
     let threads = ["ps", "-L", "-o", "tid,stat,time,wchan:24,comm", &pid];
     print_output(&format!("threads of {owner}"), &threads);
-    let stacks = ["eu-stack", "-n", "24", "-p", &pid];
+    // eu-stack does not demangle Rust's symbols.
+    let stacks = [
+        "sh",
+        "-c",
+        &format!("eu-stack -n 24 -p {pid} | c++filt --no-verbose"),
+    ];
     print_output(&format!("stacks of {owner}"), &stacks);
 }
 
