@@ -330,6 +330,8 @@ fn forward_rules_close_no_port_to_other_ipv6_clients() {
     server.ok(&format!(
         "nft 'table ip6 macs {{ chain in {{ type filter hook input priority 0; ct state new ether saddr {mac} drop; }}; }}'"
     ));
+    // A client that draws the port of an earlier flow would not count as new.
+    server.ok("conntrack -F");
     assert_eq!(closed_ports(&site.friend, "fd99::1"), 3);
     assert!(!is_answered(&site.friend, 4100, 2));
     server.ok("nft delete table ip6 macs");
