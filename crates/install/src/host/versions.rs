@@ -149,7 +149,8 @@ mod tests {
     /// The two are the same from a release until the version is raised for the next one.
     #[test]
     fn the_oldest_peer_is_the_release_before() {
-        let (own, oldest) = (numbers(OWN), numbers(OLDEST_PEER));
+        let own = numbers(OWN);
+        let oldest = numbers(OLDEST_PEER);
         assert_eq!(own[0], oldest[0]);
         assert!(
             (oldest[1]..=oldest[1] + 1).contains(&own[1]),

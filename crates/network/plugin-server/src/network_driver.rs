@@ -99,7 +99,9 @@ impl Server {
 fn port_bindings(mapping: &Mapping) -> impl Iterator<Item = wire::PortBinding> {
     let number = options::protocol_number(&mapping.protocol).unwrap_or_default();
     let host_ip = mapping.host_ip.to_string();
-    let (first, target, count) = (mapping.host_port, mapping.target, mapping.count);
+    let first = mapping.host_port;
+    let target = mapping.target;
+    let count = mapping.count;
     first.into_iter().flat_map(move |first| {
         let host_ip = host_ip.clone();
         (0..count).map(move |i| wire::PortBinding {

@@ -31,7 +31,8 @@ fn only_a_host_outside_a_cluster_skips_a_release() {
         machine.use_socket("/run/pontoon.sock");
     }
     m1.ok("cp /pontoon /newer && echo >>/newer");
-    let (one, two) = (h1.addr, h2.addr);
+    let one = h1.addr;
+    let two = h2.addr;
     let refuse = |machine: &Machine, command: &str, reason: &str| {
         let daemons = || [m1.ok(DAEMON), m2.ok(DAEMON)];
         let before = daemons();

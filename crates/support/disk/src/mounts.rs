@@ -59,7 +59,8 @@ pub fn mounts(process: impl AsRef<Path>) -> io::Result<Vec<Mount>> {
     let lines = table.split(|byte| *byte == b'\n');
     let parse = |line: &[u8]| {
         Mount::parse(line).ok_or_else(|| {
-            let (path, line) = (path.display(), line.escape_ascii());
+            let path = path.display();
+            let line = line.escape_ascii();
             io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!("invalid line in {path}: {line}"),

@@ -84,7 +84,8 @@ fn is_less(left: &Value, right: &Value) -> Result<bool> {
 }
 
 fn incomparable(left: &Value, right: &Value) -> String {
-    let (left, right) = (left.kind(), right.kind());
+    let left = left.kind();
+    let right = right.kind();
     format!("incompatible types for comparison: {left} and {right}")
 }
 

@@ -33,7 +33,7 @@ enum Flow {
 struct Interpreter<'a> {
     template: &'a Template<'a>,
     dialect: Dialect<'a>,
-    /// Those of the template that is running.
+    /// The variables of the template that is running.
     variables: Vec<Value>,
     output: Output,
     work: usize,

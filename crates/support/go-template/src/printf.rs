@@ -35,7 +35,7 @@ pub(crate) fn printf(format: &str, values: &[Value]) -> Result<String> {
     })
 }
 
-/// What follows a percent sign.
+/// The part of a format after a percent sign.
 struct Spec<'a> {
     flags: &'a str,
     width: usize,

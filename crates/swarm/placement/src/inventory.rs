@@ -1,4 +1,4 @@
-//! What a manager asks a node before it places a container, and the answer.
+//! A manager's question to a node before it places a container, and the answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

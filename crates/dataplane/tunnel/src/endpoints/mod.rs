@@ -414,7 +414,8 @@ mod tests {
 
     #[test]
     fn the_nearest_address_that_answers_is_used() {
-        let (mut paths, mut now) = (Paths::default(), Instant::now());
+        let mut paths = Paths::default();
+        let mut now = Instant::now();
         paths.configure([address(3), address(2), address(1)]);
         assert_eq!(current(&paths), None);
         pass(&mut paths, &mut now, 1, &[3, 2]);
@@ -427,7 +428,8 @@ mod tests {
 
     #[test]
     fn a_peer_that_moves_is_followed_within_seconds() {
-        let (mut paths, mut now) = (Paths::default(), Instant::now());
+        let mut paths = Paths::default();
+        let mut now = Instant::now();
         paths.configure([address(1)]);
         pass(&mut paths, &mut now, 5, &[1]);
         assert!(paths.handle_ping(address(5)));
@@ -439,7 +441,8 @@ mod tests {
     #[test]
     fn data_from_another_address_is_followed_once_only_that_answers() {
         for former_answers in [false, true] {
-            let (mut paths, mut now) = (Paths::default(), Instant::now());
+            let mut paths = Paths::default();
+            let mut now = Instant::now();
             paths.configure([address(1), address(5)]);
             pass(&mut paths, &mut now, 5, &[1]);
             assert!(paths.handle_data(now, address(5)));
@@ -452,7 +455,8 @@ mod tests {
 
     #[test]
     fn an_unknown_address_that_sends_data_is_pinged_before_it_is_used() {
-        let (mut paths, mut now) = (Paths::default(), Instant::now());
+        let mut paths = Paths::default();
+        let mut now = Instant::now();
         paths.configure([address(1)]);
         pass(&mut paths, &mut now, 5, &[1]);
         assert!(paths.handle_data(now, address(9)));
@@ -476,7 +480,8 @@ mod tests {
 
     #[test]
     fn a_forged_source_address_changes_nothing() {
-        let (mut paths, mut now) = (Paths::default(), Instant::now());
+        let mut paths = Paths::default();
+        let mut now = Instant::now();
         paths.configure([address(1)]);
         pass(&mut paths, &mut now, 2, &[1]);
         for host in 10..200 {

@@ -168,7 +168,8 @@ fn circular(imports: &BTreeSet<(Module, Module)>) -> Vec<String> {
     for (from, to) in imports {
         let (importer, imported) = siblings(from, to);
         if importer != imported && reach(&between_siblings, &imported).contains(&importer) {
-            let (from, to) = (from.join("::"), to.join("::"));
+            let from = from.join("::");
+            let to = to.join("::");
             found.push(format!("crate::{from} imports crate::{to}"));
         }
     }

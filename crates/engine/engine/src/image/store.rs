@@ -123,7 +123,8 @@ impl Images {
 
     /// Whether an image has come from this repository of a registry, or has gone to it.
     pub fn has_digests_of(&self, repository: &str) -> bool {
-        let (state, prefix) = (self.state.lock(), format!("{repository}@"));
+        let state = self.state.lock();
+        let prefix = format!("{repository}@");
         let next = state.references.range(prefix.clone()..).next();
         next.is_some_and(|(name, _)| name.starts_with(&prefix))
     }

@@ -203,7 +203,8 @@ fn a_reboot_keeps_networks_and_frees_the_ports_of_endpoints() {
         let server = RunningServer::start().await;
         let plugin = client().await;
         plugin.create_network(&network('a')).await.unwrap();
-        let (before, after) = (endpoint('b', 2), endpoint('c', 3));
+        let before = endpoint('b', 2);
+        let after = endpoint('c', 3);
         let spec = publishes(8080);
         plugin.create_endpoint(&before, &spec).await.unwrap();
         plugin.program(&before, &spec).await.unwrap();

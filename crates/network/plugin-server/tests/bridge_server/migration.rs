@@ -75,7 +75,8 @@ fn udp_port() -> SandboxSpec {
 async fn run_earlier_release(number: &str) {
     let server = RunningServer::start().await;
     let plugin = client().await;
-    let (own, spec) = (endpoint('b', 2), udp_port());
+    let own = endpoint('b', 2);
+    let spec = udp_port();
     plugin.create_network(&network('a')).await.unwrap();
     plugin.create_endpoint(&own, &spec).await.unwrap();
     take_link("vetcbbbbbbb");
@@ -155,7 +156,9 @@ async fn assert_taken_over(traffic: Traffic) {
     assert!(error.message.contains("already in use"), "{error}");
 
     let plugin = client().await;
-    let (old, new, spec) = (endpoint('b', 2), endpoint('c', 3), udp_port());
+    let old = endpoint('b', 2);
+    let new = endpoint('c', 3);
+    let spec = udp_port();
     plugin.create_endpoint(&new, &spec).await.unwrap();
     let error = plugin.program(&new, &spec).await.unwrap_err();
     assert!(error.message.contains("already allocated"), "{error}");

@@ -1,4 +1,4 @@
-//! What a manager's server and the leader's work both use: the manager's replica of the store, the other managers, and the
+//! The parts that a manager's server and the leader share: the replica of the store, the other managers, and the
 //! authorisation of callers.
 
 pub(crate) mod access;
