@@ -96,7 +96,7 @@ fn log_options_are_checked() {
         ("--log-opt max-size=1x", "invalid"),
         ("--log-opt max-file=0", "max-file cannot be less than 1"),
         (
-            "--log-opt compress=true",
+            "--log-opt compress=true --log-opt max-file=1",
             "compress cannot be true when max-file is less than 2 or max-size is not set",
         ),
     ] {
@@ -179,5 +179,24 @@ fn a_slow_follower_gets_the_lines_of_files_that_were_deleted_meanwhile() {
          while docker inspect talker >/dev/null; do sleep 0.5; done; cat; }}"
     ));
     assert_eq!(assert_counts(&lines), (1, 40_000));
+    lab.assert_clean();
+}
+
+#[lab::test(full, busy)]
+fn a_log_rotates_by_default_and_an_unlimited_one_keeps_its_first_line() {
+    if skip_on_docker("dockerd's json-file has no default limit") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    let chatter = "busybox sh -c 'echo first; for n in $(seq 14); do yes $(printf %01000d 0) | head -n 15000; sleep 1; done'";
+    h1.ok(&format!("docker run -d --name usual {chatter}"));
+    h1.ok(&format!(
+        "docker run -d --name all --log-opt max-size=-1 {chatter}"
+    ));
+    h1.ok("docker wait usual all");
+    let first_line = |name: &str| h1.ok(&format!("docker logs {name} | sed -n 1p"));
+    assert_ne!(first_line("usual"), "first");
+    assert_eq!(first_line("all"), "first");
     lab.assert_clean();
 }

@@ -96,6 +96,7 @@ impl Engine {
             config: request.config,
             host_config: request.host_config.unwrap_or_default(),
             managed: managed.is_some(),
+            has_default_log_limit: true,
             mounts: secrets
                 .iter()
                 .map(SecretFile::mount)

@@ -119,7 +119,7 @@ impl Engine {
     }
 
     fn rotate_log(&self, container: &Arc<Container>) {
-        let log = container.with(|record| record.host_config.log_config.clone());
+        let log = container.with(Record::log_config);
         let Some(limits) = limits(&log).ok().flatten().filter(|_| log.r#type != "none") else {
             return;
         };
@@ -289,7 +289,7 @@ impl Engine {
             // The tag may be a template that cannot be executed.
             Details::new(&container.id, &record, Options::new(log), "").map_err(failed)?;
         }
-        let max_size = limits(log)?.map(|limits| limits.unattended_size());
+        let max_size = limits(&record.log_config())?.map(|limits| limits.unattended_size());
         Ok(Some(Log { path, max_size }))
     }
 }

@@ -7,7 +7,7 @@ use crate::log::files::Limits;
 use crate::log::forward::driver::Driver;
 use crate::log::forward::drivers;
 use crate::model::log_drivers::{LOG_DRIVERS, is_log_plugin};
-use crate::model::log_options::Options;
+use crate::model::log_options::{Options, UNLIMITED};
 use crate::size::{parse_decimal_size, parse_size};
 
 /// Options of all drivers. Those with `cache` are for the files of drivers that send the log elsewhere.
@@ -26,6 +26,9 @@ const GENERAL: &[&str] = &[
 ];
 /// Options of `json-file` and `local`.
 const FILES: &[&str] = &["compress", "max-file", "max-size"];
+
+const DEFAULT_SIZE: i64 = 20 << 20;
+const DEFAULT_FILES: usize = 5;
 
 pub(crate) fn unknown_driver(driver: &str) -> String {
     format!("logger: no log driver named '{driver}' is registered")
@@ -91,33 +94,99 @@ pub(crate) fn receiver(log: &LogConfig) -> Result<Option<Driver>> {
 /// How much of the log is kept. `None` for all of it.
 pub(crate) fn limits(log: &LogConfig) -> Result<Option<Limits>> {
     let options = Options::new(log);
-    let (prefix, defaults) = match log.r#type.as_str() {
-        "json-file" => ("", (None, 1, false)),
-        "local" => ("", (Some(20 << 20), 5, true)),
-        _ => ("cache-", (Some(20 << 20), 5, true)),
-    };
+    let is_json = log.r#type == "json-file";
+    let is_cache = !is_json && log.r#type != "local";
+    let prefix = if is_cache { "cache-" } else { "" };
     let name = |option: &str| format!("{prefix}{option}");
-    let size = options.parse(&name("max-size"), parse_decimal_size)?;
-    let files = options.parse(&name("max-file"), |text| {
+    let files: Option<usize> = options.parse(&name("max-file"), |text| {
         let parsed = text.parse().ok();
         parsed.ok_or_else(|| Error::invalid(format!("invalid value for max-file: {text}")))
     })?;
-    if size.is_some_and(|size| size <= 0) {
-        return Err(Error::invalid("max-size must be a positive number"));
-    }
     if files == Some(0) {
         return Err(Error::invalid("max-file cannot be less than 1"));
     }
-    let (size, max_files) = (size.or(defaults.0), files.unwrap_or(defaults.1));
     let compress = options.bool(&name("compress"))?;
-    if compress == Some(true) && (size.is_none() || max_files == 1) {
+    // The other options may be the daemon's defaults, so they are no contradiction.
+    if options.text(&name("max-size")) == UNLIMITED {
+        return Ok(None);
+    }
+    let size = options.parse(&name("max-size"), parse_decimal_size)?;
+    if size.is_some_and(|size| size <= 0) {
+        return Err(Error::invalid("max-size must be a positive number"));
+    }
+    // Docker's json-file takes a size without a number of files as the limit of the whole log.
+    let is_one_file = is_json && size.is_some();
+    let max_files = files.unwrap_or(if is_one_file { 1 } else { DEFAULT_FILES });
+    if compress == Some(true) && max_files == 1 {
         return Err(Error::invalid(
             "compress cannot be true when max-file is less than 2 or max-size is not set",
         ));
     }
-    Ok(size.map(|size| Limits {
-        max_size: size.unsigned_abs(),
+    Ok(Some(Limits {
+        max_size: size.unwrap_or(DEFAULT_SIZE).unsigned_abs(),
         max_files,
-        compress: compress.unwrap_or(defaults.2 && max_files > 1),
+        compress: compress.unwrap_or(!is_json && max_files > 1),
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::model::record::Record;
+
+    const DEFAULT: Option<(u64, usize)> = Some((20 << 20, 5));
+
+    fn kept(log: &LogConfig) -> Option<(u64, usize)> {
+        let limits = limits(log).unwrap()?;
+        Some((limits.max_size, limits.max_files))
+    }
+
+    #[test]
+    fn logs_of_every_driver_rotate_unless_the_size_is_unlimited() {
+        let check = |driver: &str, options: Value, expected: Option<(u64, usize)>| {
+            let log = json!({"Type": driver, "Config": options});
+            let parsed: LogConfig = serde_json::from_value(log.clone()).unwrap();
+            assert_eq!(kept(&parsed), expected, "{log}");
+        };
+        for driver in ["", "json-file", "local", "syslog", "loki:latest"] {
+            check(driver, json!({}), DEFAULT);
+            check(driver, json!({"max-size": ""}), DEFAULT);
+        }
+        check("json-file", json!({"compress": "true"}), DEFAULT);
+        check("json-file", json!({"max-file": "2"}), Some((20 << 20, 2)));
+        check("json-file", json!({"max-size": "1k"}), Some((1000, 1)));
+        check("local", json!({"max-size": "1k"}), Some((1000, 5)));
+        check(
+            "json-file",
+            json!({"max-size": "-1", "max-file": "3", "compress": "true"}),
+            None,
+        );
+        check("local", json!({"max-size": "-1"}), None);
+        check("syslog", json!({"cache-max-size": "-1"}), None);
+        check("loki", json!({"max-size": "-1"}), DEFAULT);
+    }
+
+    #[test]
+    fn records_without_the_default_limit_keep_every_line_and_their_copies_rotate() {
+        let check = |driver: &str, options: Value, expected: Option<(u64, usize)>| {
+            let log = json!({"Type": driver, "Config": options});
+            let stored =
+                json!([{"host_config": {"LogConfig": log}}, {"exposed": null, "bindings": null}]);
+            let record = Record::decode(stored.to_string().as_bytes()).unwrap();
+            let record = Record::decode(&record.encode().unwrap()).unwrap();
+            assert_eq!(kept(&record.log_config()), expected, "{log}");
+            let copy = Record {
+                host_config: record.shown_host_config(),
+                has_default_log_limit: true,
+                ..Record::default()
+            };
+            assert!(kept(&copy.log_config()).is_some(), "{log}");
+        };
+        check("json-file", json!({}), None);
+        check("json-file", json!({"max-file": "3", "max-size": ""}), None);
+        check("json-file", json!({"max-size": "1k"}), Some((1000, 1)));
+        check("local", json!({}), DEFAULT);
+    }
 }

@@ -6,6 +6,9 @@ use engine_types::container::LogConfig;
 use engine_types::syntax::parse_bool;
 use engine_types::{Error, Result};
 
+/// The `max-size` that keeps every line.
+pub(crate) const UNLIMITED: &str = "-1";
+
 /// A container's log options, by name.
 #[derive(Clone, Copy)]
 pub(crate) struct Options<'a>(&'a BTreeMap<String, String>);

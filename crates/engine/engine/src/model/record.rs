@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use engine_types::{PortMap, PortSet, Time, container, ports};
 use serde::{Deserialize, Serialize};
 
-use crate::model::log_options::Options;
+use crate::model::log_options::{Options, UNLIMITED};
 use crate::model::mount::ContainerMount;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -34,6 +34,8 @@ pub struct Record {
     /// The ports that Docker had published, with the host ports that it chose. They replace
     /// [`Self::published_ports`] after a migration, until a user stops the container.
     pub former_ports: Option<PortMap>,
+    /// A `json-file` log without `max-size` rotates. Containers that Docker or a release up to 0.6.0 has created lack this mark.
+    pub has_default_log_limit: bool,
 }
 
 /// `State` of `docker inspect`, and what restart policies need to know.
@@ -201,6 +203,18 @@ impl Record {
     pub fn exposed_ports(&self) -> Vec<String> {
         let exposed = self.config.exposed_ports.iter();
         exposed.flat_map(PortSet::names).collect()
+    }
+
+    /// Returns the log's settings, with `max-size=-1` for a container that has no default limit. `inspect` leaves that option
+    /// out, so that a copy of the container rotates.
+    pub fn log_config(&self) -> container::LogConfig {
+        let mut log = self.host_config.log_config.clone();
+        let has_size = !Options::new(&log).text("max-size").is_empty();
+        if log.r#type == "json-file" && !has_size && !self.has_default_log_limit {
+            let options = log.config.get_or_insert_default();
+            options.insert("max-size".to_owned(), UNLIMITED.to_owned());
+        }
+        log
     }
 
     /// Whether `docker logs` works: not for the driver `none`, and not with `cache-disabled`.
