@@ -27,6 +27,9 @@ use crate::wire::{self, MIME};
 
 /// Maximum size of an answer. Those of the protocol are much smaller.
 const MAX_ANSWER: usize = 1 << 20;
+/// The call whose answer grows with the number of volumes.
+pub(crate) const LIST_METHOD: &str = "VolumeDriver.List";
+const MAX_LIST: usize = 64 << 20;
 /// Time limit of a call. Until then, a failed connection is retried after 1, 2, 4 … seconds, as in Docker.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A plugin that does not answer within this time is not just slow.
@@ -234,11 +237,19 @@ impl Client {
             .await
             .map_err(|e| interrupted(&e))?;
         let status = answer.status();
-        let body = Limited::new(answer.into_body(), MAX_ANSWER);
+        let limit = if method == LIST_METHOD {
+            MAX_LIST
+        } else {
+            MAX_ANSWER
+        };
+        let body = Limited::new(answer.into_body(), limit);
         let body = body.collect().await.map_err(|e| {
             self.invalid_answer(
                 method,
-                &format!("the answer cannot be read, or is longer than 1 MiB: {e}"),
+                &format!(
+                    "the answer cannot be read, or is longer than {} MiB: {e}",
+                    limit >> 20
+                ),
             )
         })?;
         drop(connection);

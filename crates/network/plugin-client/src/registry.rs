@@ -316,7 +316,15 @@ impl Plugins {
     /// The volume drivers of all plugins, by name. An error for a plugin that is not ready within a few seconds.
     pub async fn volume_drivers(&self) -> Vec<(String, Result<VolumeDriver>)> {
         let on_host = names(&self.dirs).into_iter().map(async |name| {
-            let plugin = self.scan(&name).await?;
+            let Some(plugin) = self.scan(&name).await else {
+                // A plugin that has ended still has its volumes.
+                let known = self.active.lock().get(&name).cloned()?;
+                let error = Error::system(format!("plugin {name:?} is not running"));
+                return known
+                    .kinds
+                    .contains(&Kind::Volume)
+                    .then_some((name, Err(error)));
+            };
             let is_other = plugin
                 .as_ref()
                 .is_ok_and(|plugin| !plugin.kinds.contains(&Kind::Volume));

@@ -8,7 +8,7 @@ use engine_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::client::{CallError, Client, DEFAULT_TIMEOUT};
+use crate::client::{CallError, Client, DEFAULT_TIMEOUT, LIST_METHOD};
 use crate::managed::Files;
 use crate::wire::Empty;
 
@@ -107,7 +107,10 @@ impl VolumeDriver {
         let request = json!({"Name": name});
         match self.ask_briefly("VolumeDriver.Get", &request, SEARCH).await {
             Ok(answer) => Ok(answer.volume.is_some()),
-            Err(error) if error.is_refusal() => Ok(false),
+            Err(error) if error.is_refusal() => {
+                let all = self.list().await?;
+                Ok(all.iter().any(|volume| volume.name == name))
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -128,7 +131,8 @@ impl VolumeDriver {
             .await
     }
 
-    /// The error `NotFound` if the plugin does not know the volume. Plugins report that like any failure, in words of their own.
+    /// The error `NotFound` if the plugin does not know the volume. Plugins report that like any failure, in words of their own,
+    /// so only a list without the name proves it.
     pub async fn get(&self, name: &str) -> Result<PluginVolume> {
         let request = json!({"Name": name});
         let answer = self.client.call("VolumeDriver.Get", &request).await;
@@ -139,6 +143,14 @@ impl VolumeDriver {
         let mut volume = match answer {
             Ok(Answer { volume, .. }) => volume.ok_or_else(|| Error::not_found(missing))?,
             Err(error) if error.is_refusal() => {
+                let plugin = &self.client.plugin;
+                let failed = format!("get {name}: plugin {plugin:?} may have this volume: {error}");
+                let listed: Result<Answer, CallError> = self.client.call(LIST_METHOD, &()).await;
+                let listed =
+                    listed.map_err(|why| Error::system(format!("{failed}; its list: {why}")))?;
+                if listed.volumes.iter().any(|volume| volume.name == name) {
+                    return Err(Error::system(failed));
+                }
                 return Err(Error::not_found(format!("{missing}: {error}")));
             }
             Err(error) => return Err(error.into()),
@@ -168,7 +180,7 @@ impl VolumeDriver {
     }
 
     pub async fn list(&self) -> Result<Vec<PluginVolume>> {
-        let answer = self.ask_briefly("VolumeDriver.List", &(), LIST).await;
+        let answer = self.ask_briefly(LIST_METHOD, &(), LIST).await;
         answer.map(|a: Answer| a.volumes).map_err(Error::from)
     }
 }

@@ -118,3 +118,42 @@ fn an_unmount_that_got_no_answer_is_not_repeated() {
     assert_eq!(unmounts.count(), 1, "{calls:?}");
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_plugins_error_does_not_mean_that_it_lacks_a_volume() {
+    if skip_on_docker("dockerd creates a local volume instead") {
+        return;
+    }
+    let sockets = tempfile::tempdir().unwrap();
+    let dir = plugin_dir(&sockets);
+    let lab = TestLab::with_flags(&[1], &[&format!("--plugin-dir={}", dir.display())]);
+    let [h1] = lab.hosts();
+    let plugin = Plugin::start(&h1, &dir, "plug");
+    let orders = h1.dir().join("plugin-volumes/orders");
+    std::fs::create_dir_all(&orders).unwrap();
+    std::fs::write(orders.join("file"), "rows").unwrap();
+    let away = || FakeAnswer::Json(json!({ "Err": "the server is away" }));
+    let assert_refused = |line: &str| {
+        let refused = h1.sh(line);
+        let error = error_text(&refused.stderr);
+        assert_ne!(refused.status, 0, "{line}");
+        assert!(error.contains("may have"), "{line}: {error}");
+        assert!(error.contains(plugin.name.as_str()), "{line}: {error}");
+    };
+    let read = "docker run --rm -v orders:/data busybox cat /data/file";
+    let create = format!("docker volume create -d {} orders", plugin.name);
+
+    plugin.fake("VolumeDriver.Get", away());
+    assert_refused(&create);
+    plugin.fake("VolumeDriver.List", away());
+    assert_refused(&create);
+    assert_refused(read);
+    assert_refused("docker volume inspect orders");
+    assert_refused("docker volume rm -f orders");
+    assert!(!plugin.methods().contains(&"VolumeDriver.Create".to_owned()));
+    h1.ok("docker run --rm --volume-driver local -v own:/data -v /anonymous busybox true");
+
+    plugin.answer_normally();
+    assert_eq!(h1.ok(read), "rows");
+    lab.assert_clean();
+}

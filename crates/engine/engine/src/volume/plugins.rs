@@ -40,29 +40,42 @@ impl Volumes {
         wait(plugin.remove(name))
     }
 
-    /// Finds the plugin that knows a volume of this name. For one that does not answer, its last list counts.
-    pub(super) fn find_plugin(&self, name: &str) -> Option<String> {
+    /// Finds the plugin that knows a volume of this name. For one that does not answer, its last list counts. If that lacks
+    /// the name, the search fails, because another host may have created the volume since.
+    pub(super) fn find_plugin(&self, name: &str) -> Result<Option<String>> {
         let all = wait(self.plugins.volume_drivers()).into_iter();
         let asked = all.map(async |(plugin, driver)| {
             let answer = async { driver?.knows(name).await };
             (plugin, answer.await)
         });
         let mut lacking = Vec::new();
+        let mut doubt = None;
         for (plugin, answer) in wait(join_all(asked)) {
             match answer {
-                Ok(true) => return Some(plugin),
+                Ok(true) => return Ok(Some(plugin)),
                 Ok(false) => lacking.push(plugin),
                 Err(error) => {
-                    tracing::warn!(plugin, volume = name, %error, "cannot ask a plugin whether it has a volume")
+                    doubt = Some(Error::unavailable(format!(
+                        "plugin {plugin:?} may have the volume {name}, but cannot be asked: {error}. \
+                         For a volume on this host, run: docker volume create --driver local {name}"
+                    )));
                 }
             }
         }
-        let listed = self.listed.lock();
-        let mut silent = listed
-            .iter()
-            .filter(|(plugin, _)| !lacking.contains(plugin));
-        let (plugin, _) = silent.find(|(_, names)| names.contains(name))?;
-        Some(plugin.clone())
+        for (plugin, names) in self.listed.lock().iter() {
+            if !lacking.contains(plugin) && names.contains(name) {
+                return Ok(Some(plugin.clone()));
+            }
+        }
+        doubt.map_or(Ok(None), Err)
+    }
+
+    /// Returns the driver that has a volume, be it known to this host or only to a plugin.
+    pub(super) fn find_driver(&self, name: &str) -> Result<Option<String>> {
+        match self.driver(name)? {
+            Some(driver) => Ok(Some(driver)),
+            None => self.find_plugin(name),
+        }
     }
 
     /// Takes a volume off the plugins' last lists.

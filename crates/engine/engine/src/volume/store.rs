@@ -117,7 +117,7 @@ impl Volumes {
         if known.is_none()
             && driver.is_empty()
             && !labels.contains_key(ANONYMOUS)
-            && let Some(plugin) = self.find_plugin(&name)
+            && let Some(plugin) = self.find_plugin(&name)?
         {
             // Without a record, a local volume would take its name while the plugin is away.
             self.write_folder(&name, &plugin, &Labels::new(), &DeviceOptions::new())?;
@@ -236,7 +236,7 @@ impl Volumes {
     pub fn get(&self, name: &str) -> Result<Volume> {
         let missing = || Error::not_found(format!("get {name}: no such volume"));
         check(name).map_err(|_| missing())?;
-        let driver = self.driver(name)?.or_else(|| self.find_plugin(name));
+        let driver = self.find_driver(name)?;
         match driver.ok_or_else(missing)? {
             driver if driver == LOCAL => self.get_local(name),
             driver => self.get_from_plugin(name, &driver),
@@ -342,7 +342,7 @@ impl Volumes {
         let what = format!("remove {name}");
         let folder = self.dir.join(name);
         disk::check_root(&folder).doing(&what)?;
-        let driver = self.driver(name)?.or_else(|| self.find_plugin(name));
+        let driver = self.find_driver(name)?;
         let driver = driver.unwrap_or_else(|| LOCAL.to_owned());
         if driver != LOCAL {
             match self.remove_from_plugin(name, &driver) {
