@@ -66,6 +66,7 @@ if [ "$1" = 0 ]; then
 #include end-containers.sh
 #include dockers-place.sh
 	leave_dockers_place
+	echo "$data_root stays, with the volumes, containers, images and the swarm's state. Delete it to give them up."
 fi
 
 %post docker

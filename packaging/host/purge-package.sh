@@ -1,5 +1,6 @@
 # shellcheck shell=sh
-# Clears out what a removed .deb has left. A later purge would delete the data root, the flags and the links that start the units.
+# Clears out what a removed .deb has left. A later purge would delete the flags and the links that start the units.
+# The script of a release up to 0.6.0 would also delete the data root.
 flags=/etc/default/pontoon
 script=$(dpkg-query --control-path pontoon postrm)
 [ -z "$script" ] || rm "$script"

@@ -77,8 +77,12 @@ pub fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
             }
         }
     } else if is_undo {
+        let data_root = unit_roots().into_iter().next().unwrap_or_default();
         Journal::new(say).apply(&steps)?;
-        println!("Pontoon is removed. Its data root stays, by default /var/lib/pontoon");
+        println!(
+            "Pontoon is removed. {} stays, with the volumes and the swarm's state",
+            data_root.display()
+        );
     } else {
         install(&steps)?;
     }

@@ -72,7 +72,11 @@ fn install_use_upgrade_and_remove() {
     });
     assert_eq!(h1.ok("ip -o link | cut -d: -f2"), links);
     assert_eq!(h1.ok("nft list tables"), "");
-    machine.ok("dpkg -P pontoon && ! ls -d /var/lib/pontoon");
+    let files = "find /var/lib/pontoon | sort";
+    let before = machine.ok(files);
+    let purged = machine.ok("dpkg -P pontoon 2>&1");
+    assert!(purged.contains("/var/lib/pontoon stays"), "{purged}");
+    assert_eq!(machine.ok(files), before);
     lab.assert_clean();
 }
 
