@@ -68,9 +68,14 @@ impl Engine {
             events.clone(),
             plugins.clients.clone(),
         ));
+        let mut in_use = Vec::new();
         for (_, record) in &mut loaded.containers {
             volumes.relocate(&mut record.mounts);
+            if record.state.running {
+                in_use.extend(record.mounts.iter().cloned());
+            }
         }
+        volumes.remember_running(in_use);
         let engine = Self {
             inner: Arc::new(Inner {
                 runtimes: plugins.runtimes.clone(),

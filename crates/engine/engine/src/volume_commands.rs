@@ -127,7 +127,9 @@ impl Engine {
         match self.volume(name).await {
             Err(error) if force && error.kind == ErrorKind::NotFound && !is_recorded => {
                 self.inner.volumes.forget_listed(name);
-                return Ok(());
+                let used = self.inner.volumes.used.clone();
+                let name = name.to_owned();
+                return blocking(move || used.forget_volume(&name)).await;
             }
             Err(mut error) if !force && error.kind == ErrorKind::NotFound && is_recorded => {
                 error.message += ": this host still has a record of it, which --force removes";

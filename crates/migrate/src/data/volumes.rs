@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use engine::offline::{
-    VOLUME_DRIVER, VOLUME_LABELS, VOLUME_OPTIONS, check_volume_name, remove_dir,
+    VOLUME_DRIVER, VOLUME_LABELS, VOLUME_OPTIONS, check_volume_name, forget_volume, remove_dir,
 };
 
 use crate::docker;
@@ -93,6 +93,7 @@ pub fn to_docker(roots: &Roots, staying: &BTreeSet<Key>) -> Result<()> {
             volumes.len(),
             volume.name
         ));
+        forget_volume(&roots.pontoon, &volume.name)?;
         let folder = ours.join(&volume.name);
         if !volume.is_local() {
             // The plugin has the data. Docker would take the description for a local volume.

@@ -621,6 +621,9 @@ fn the_record_of_a_volume_that_its_plugin_has_lost_is_replaced_or_removed() {
         r#"{"server": "new"}"#
     );
     lose();
+    let uses = "docker run --rm -v v1:/v busybox true";
+    assert_fails(&h1, uses, "the plugin has lost the volume v1");
+    lose();
     assert_fails(&h1, "docker volume rm v1", "which --force removes");
     h1.ok("docker volume rm -f v1 && docker plugin disable nas");
     lab.assert_clean();

@@ -344,3 +344,55 @@ fn binds_propagate_or_are_refused() {
     ));
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn no_container_starts_on_a_stand_in_for_used_storage() {
+    if skip_on_docker("dockerd creates empty folders") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    let dir = h1.dir().display().to_string();
+    let disk = format!("{dir}/disk");
+    let data = format!("{dir}/data/volumes/rows/_data");
+    let start = |source: &str| format!("docker run --rm -v {source}:/x busybox true");
+    let assert_refused = |line: &str, expected: &str| {
+        let refused = h1.sh(line);
+        assert!(refused.stderr.contains(expected), "{line}: {refused:?}");
+    };
+    let mount = |place: &str| h1.ok(&format!("mount -o loop {dir}/image {place}"));
+    h1.ok(&format!(
+        "mkdir {disk} && truncate -s 16M {dir}/image && mkfs.ext4 -q {dir}/image"
+    ));
+
+    mount(&disk);
+    let films = format!("{disk}/films");
+    h1.ok(&format!(
+        "docker run --name old -v {films}:/x busybox touch /x/film"
+    ));
+    h1.ok(&format!(
+        "docker volume create -o type=none -o o=bind -o device={disk} bound"
+    ));
+    h1.ok(&format!("mv {films} {disk}/moved"));
+    assert_refused("docker start old", "a container has used it");
+    assert_refused(&start(&films), "a container has used it");
+    h1.ok(&format!("docker rm old && umount {disk}"));
+    h1.restart_daemon().unwrap();
+    for source in [disk.as_str(), films.as_str(), "bound"] {
+        assert_refused(&start(source), "disk is not mounted");
+    }
+    assert_eq!(h1.ok(&format!("ls {disk}")), "");
+    h1.ok(&format!("rm -r {dir}/data/used/disks && {}", start(&films)));
+
+    h1.ok("docker volume create rows");
+    mount(&data);
+    h1.ok(&format!("{} && umount {data}", start("rows")));
+    assert_refused(&start("rows"), "_data is not mounted");
+    assert_refused("docker volume rm rows", "_data is not mounted");
+    h1.ok(&format!("docker volume rm -f rows && {}", start("rows")));
+    h1.ok(&format!("rm -r {dir}/data/volumes/rows"));
+    assert_refused(&start("rows"), "a container has used it");
+    h1.ok(&format!("mkdir -p {data} && {}", start("rows")));
+    h1.ok("docker volume rm rows bound");
+    lab.assert_clean();
+}

@@ -185,6 +185,10 @@ impl Engine {
         let user = id.to_owned();
         let record = blocking(move || {
             donors?;
+            mount_points::check_new_binds(&record.host_config, &inner.volumes.used, |source| {
+                let mut others = inner.containers.all().into_iter();
+                others.any(|other| other.with(|record| record.has_run_with_folder(source)))
+            })?;
             record.mounts = inner
                 .volumes
                 .resolve(&user, &inner.images, &record, &inherited)?;

@@ -112,7 +112,7 @@ impl Engine {
             inner.volumes.mount(&container.id, &mut mounts).await?;
             let (inner, container, record) = (inner.clone(), container.clone(), record.clone());
             let prepare = move || {
-                create_bind_sources(&mut mounts, &record.host_config)?;
+                create_bind_sources(&mut mounts, &record, &inner.volumes.used)?;
                 check_propagation(&mounts, &record.host_config)?;
                 let user = inner.prepare_filesystem(&container.id, &record)?;
                 let apparmor =

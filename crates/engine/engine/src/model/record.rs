@@ -205,6 +205,12 @@ impl Record {
         exposed.flat_map(PortSet::names).collect()
     }
 
+    /// Whether the container has run with a bind of this folder, of the kind that creates a missing source.
+    pub fn has_run_with_folder(&self, source: &str) -> bool {
+        let binds = |mount: &ContainerMount| mount.is_recreated && mount.point.source == source;
+        !self.state.started_at.is_zero() && self.mounts.iter().any(binds)
+    }
+
     /// Returns the log's settings, with `max-size=-1` for a container that has no default limit. `inspect` leaves that option
     /// out, so that a copy of the container rotates.
     pub fn log_config(&self) -> container::LogConfig {

@@ -28,6 +28,7 @@ pub use crate::volume::mount_request::{tmpfs, tmpfs_mount};
 pub use crate::volume::store::{
     DRIVER as VOLUME_DRIVER, LABELS as VOLUME_LABELS, OPTIONS as VOLUME_OPTIONS,
 };
+use crate::volume::used::UsedStorage;
 
 /// The engine's database and layers.
 pub struct Store {
@@ -45,6 +46,11 @@ pub fn database(data_root: &Path) -> PathBuf {
 /// The files of the log at `path`, the oldest first. Some may end in `.gz`.
 pub fn log_files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     LogFiles::new(path.to_owned()).paths()
+}
+
+/// Forgets that containers have used a volume, which leaves the data root.
+pub fn forget_volume(data_root: &Path, name: &str) -> Result<()> {
+    UsedStorage::new(data_root).forget_volume(name)
 }
 
 impl Store {

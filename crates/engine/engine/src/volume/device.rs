@@ -18,6 +18,7 @@ use rustix::mount::{
 
 use crate::error::Doing;
 use crate::volume::bind_disks::check_source;
+use crate::volume::used::UsedStorage;
 
 /// The options `type`, `device`, `o` and `size`.
 pub(crate) type DeviceOptions = BTreeMap<String, String>;
@@ -90,13 +91,14 @@ pub(crate) struct Detached {
 }
 
 /// Mounts the volume's file system. This may take forever if a server does not answer.
-pub(crate) fn open(options: &DeviceOptions) -> Result<Detached> {
+pub(crate) fn open(options: &DeviceOptions, used: &UsedStorage) -> Result<Detached> {
     let option = |name: &str| options.get(name).map_or("", String::as_str);
     let (device, kind) = (option("device"), option("type"));
     let what = || format!("failed to mount local volume: mount {device}");
     let mut parsed = MountOptions::parse(option("o"));
     let tree = match parsed.bind {
         Some(recursive) => {
+            used.use_path(Path::new(device))?;
             check_source(Path::new(device))?;
             let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
             rustix::mount::open_tree(CWD, device, flags | recursive).doing(what())?

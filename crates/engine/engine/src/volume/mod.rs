@@ -13,3 +13,4 @@ pub(crate) mod propagation;
 pub(crate) mod secrets;
 pub(crate) mod sources;
 pub(crate) mod store;
+pub(crate) mod used;

@@ -15,6 +15,7 @@ use crate::volume::mount_request::{
     Options, bind_mount, bind_source, destination, image_mount, subpath, tmpfs, tmpfs_mount,
 };
 use crate::volume::store::{LOCAL, Volumes};
+use crate::volume::used::{UsedStorage, check_used_folder};
 
 impl Volumes {
     /// Corrects the stored paths of local volumes: the data root may have been moved.
@@ -276,15 +277,39 @@ pub(crate) fn mark_bind_folders(
     has_changed
 }
 
-/// Creates the missing folders of binds again, as a boot empties `/run` and `/tmp`.
-pub(crate) fn create_bind_sources(mounts: &mut [ContainerMount], host: &HostConfig) -> Result<()> {
-    mark_bind_folders(mounts, host, |_| true);
+/// Checks the sources of binds before a start, and creates the missing temporary folders again, as a boot empties `/run` and `/tmp`.
+pub(crate) fn create_bind_sources(
+    mounts: &mut [ContainerMount],
+    record: &Record,
+    used: &UsedStorage,
+) -> Result<()> {
+    mark_bind_folders(mounts, &record.host_config, |_| true);
     for mount in mounts.iter().filter(|m| m.point.r#type == "bind") {
         let source = Path::new(&mount.point.source);
+        used.use_path(source)?;
         if mount.is_recreated && !source.exists() {
+            if !record.state.started_at.is_zero() {
+                check_used_folder(source)?;
+            }
             create_source(source)?;
         } else {
             check_source(source)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks the sources of a new container's binds before any is created. `was_used` tells whether another container has run with one.
+pub(crate) fn check_new_binds(
+    host: &HostConfig,
+    used: &UsedStorage,
+    was_used: impl Fn(&str) -> bool,
+) -> Result<()> {
+    for source in bind_sources(host).map(bind_source) {
+        let path = Path::new(&source);
+        used.check_disk(path)?;
+        if !path.exists() && was_used(&source) {
+            check_used_folder(path)?;
         }
     }
     Ok(())

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -50,19 +51,33 @@ impl Volumes {
                 let source = source.map_err(|error| {
                     error.context(format!("error while mounting volume '{name}'"))
                 })?;
+                let used = self.used.clone();
+                let volume = name.clone();
+                let folder = source.clone();
+                let check = move || used.use_plugins_volume(&volume, &folder);
+                self.mounting.run(&source, check).await?;
                 for mounted in mounts.iter_mut().filter(|m| m.point.name == *name) {
                     mounted.point.source = source.to_string_lossy().into_owned();
                 }
                 continue;
             }
+            let data = self.data(name);
+            let used = self.used.clone();
+            let volume = name.clone();
+            let folder = self.own_folder(name)?;
+            let is_named = mounts.iter().any(|m| m.point.name == *name && !m.anonymous);
+            let check = move || used.use_volume(&volume, &folder, is_named);
+            self.mounting.run(&data, check).await?;
             let Some(options) = self.device(name)? else {
                 continue;
             };
-            let data = self.data(name);
+            let used = self.used.clone();
             let target = data.clone();
             let opened = self.mounting.run(&data, move || {
                 let mounted = device::is_mounted(&target)?;
-                (!mounted).then(|| device::open(&options)).transpose()
+                (!mounted)
+                    .then(|| device::open(&options, &used))
+                    .transpose()
             });
             let opened = opened.await.map_err(|error| {
                 error.context(format!("error while mounting volume '{}'", data.display()))
@@ -75,6 +90,42 @@ impl Volumes {
         let binds = mounts.iter().filter(|m| m.point.r#type == "bind");
         remote.extend(binds.map(|m| PathBuf::from(&m.point.source)));
         self.check_servers(remote).await
+    }
+
+    /// Remembers the storage of containers that were running before the daemon started. An older release may have started them.
+    pub fn remember_running(self: &Arc<Self>, mounts: Vec<ContainerMount>) {
+        let volumes = self.clone();
+        let remember = move || {
+            let mut seen = BTreeSet::new();
+            for mounted in mounts {
+                let is_new =
+                    seen.insert((mounted.point.name.clone(), mounted.point.source.clone()));
+                if is_new && let Err(error) = volumes.remember(&mounted) {
+                    tracing::debug!(%error, "the storage of a running container is missing");
+                }
+            }
+        };
+        // A file server that does not answer keeps this thread.
+        let thread = std::thread::Builder::new().name("file-server".to_owned());
+        if let Err(error) = thread.spawn(remember) {
+            tracing::warn!(%error, "failed to remember the storage of running containers");
+        }
+    }
+
+    fn remember(&self, mounted: &ContainerMount) -> Result<()> {
+        let point = &mounted.point;
+        let source = Path::new(&point.source);
+        if point.r#type == "bind" {
+            return self.used.use_path(source);
+        }
+        if point.r#type != "volume" || mounted.anonymous {
+            return Ok(());
+        }
+        if point.driver != LOCAL {
+            return self.used.use_plugins_volume(&point.name, source);
+        }
+        let folder = self.own_folder(&point.name)?;
+        self.used.use_volume(&point.name, &folder, true)
     }
 
     /// Returns the volume's path on the host. A managed plugin may name only its own files.

@@ -28,6 +28,7 @@ impl Volumes {
         let plugin = self.plugin(driver)?;
         match wait(plugin.get(name)) {
             Err(error) if error.kind == ErrorKind::NotFound => {
+                self.used.allow_creation(name, !options.is_empty())?;
                 wait(plugin.create(name, options)).map(|()| true)
             }
             found => found.map(|_| false),

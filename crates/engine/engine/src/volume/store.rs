@@ -7,7 +7,7 @@
 //! volumes/<name>/driver        instead of _data: the name of the plugin that has the volume
 //! ```
 //!
-//! Nothing else is stored about volumes. Their users are found in the containers' records.
+//! `used.rs` remembers which volumes were in use. Their users are found in the containers' records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -22,6 +22,7 @@ use plugin_client::Plugins;
 
 use super::device::{self, DeviceOptions};
 use super::path_locks::{PathLock, PathLocks};
+use super::used::UsedStorage;
 use crate::error::{Doing, wait};
 use crate::events::Events;
 use crate::files::directory::set_mode;
@@ -49,6 +50,7 @@ pub(crate) struct Volumes {
     dir: PathBuf,
     pub(crate) events: Events,
     pub(super) plugins: Arc<Plugins>,
+    pub(crate) used: UsedStorage,
     /// Volumes that are being created or removed, by name. So a plugin that hangs holds up only the users of its own.
     names: PathLocks,
     pub(super) users: Arc<Mutex<Users>>,
@@ -69,6 +71,7 @@ impl Volumes {
         Self {
             plugins,
             dir: data_root.join("volumes"),
+            used: UsedStorage::new(data_root),
             events,
             names: PathLocks::default(),
             users: Arc::default(),
@@ -138,6 +141,7 @@ impl Volumes {
             if self.exists(&name) {
                 return Ok((name, driver));
             }
+            self.check_present(&name)?;
             device::check(options).map_err(|error| error.context(format!("create {name}")))?;
         } else {
             // A plugin that has forgotten a volume gets the options that it was created with.
@@ -289,6 +293,19 @@ impl Volumes {
         device::is_mounted(&self.data(name)).is_ok()
     }
 
+    /// Fails if a local volume only seems to be empty or unknown, because its disk or its folder is missing.
+    pub fn check_present(&self, name: &str) -> Result<()> {
+        self.used.check_volume(name, &self.own_folder(name)?)
+    }
+
+    /// Returns the folder that has to be there. The data of a volume with a device is there only while it is mounted.
+    pub(super) fn own_folder(&self, name: &str) -> Result<PathBuf> {
+        if self.device(name)?.is_some() {
+            return Ok(self.dir.join(name));
+        }
+        Ok(self.data(name))
+    }
+
     /// The volume's file system, if it has one of its own.
     pub fn device(&self, name: &str) -> Result<Option<DeviceOptions>> {
         self.read(name, OPTIONS)
@@ -344,6 +361,10 @@ impl Volumes {
         disk::check_root(&folder).doing(&what)?;
         let driver = self.find_driver(name)?;
         let driver = driver.unwrap_or_else(|| LOCAL.to_owned());
+        // The next container would get an empty volume in place of the one on the missing disk.
+        if driver == LOCAL && !force {
+            self.used.check_disk(&self.own_folder(name)?)?;
+        }
         if driver != LOCAL {
             match self.remove_from_plugin(name, &driver) {
                 Err(error) if !force => return Err(error.context(what)),
@@ -364,6 +385,7 @@ impl Volumes {
                 "{what}: another file system is mounted at {path}: unmount it first"
             )));
         }
+        self.used.forget_volume(name)?;
         // The data goes first, so that the labels stay for as long as the volume does. What a link leads to is not ours.
         if !folder.is_symlink() {
             disk::remove_dir_all(&self.data(name)).doing(&what)?;

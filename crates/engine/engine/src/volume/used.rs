@@ -1,0 +1,349 @@
+//! Remembers the storage that containers have used, so that none starts on an empty stand-in for it.
+//!
+//! ```text
+//! used/disks/<mount point>/disk.json   a bind's source or a volume has been on the file system that was mounted there
+//! used/volumes/<name>                  a container has mounted this named volume
+//! ```
+//!
+//! Each record is a file of its own, which the user removes to give that storage up. These functions may wait for a file server.
+
+use std::path::{Path, PathBuf};
+
+use disk::{Mount, Survives};
+use engine_types::{Error, Result};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::error::Doing;
+
+/// File systems whose contents are not meant to outlast a boot.
+const TEMPORARY_TYPES: [&str; 6] = ["devtmpfs", "hugetlbfs", "nsfs", "overlay", "ramfs", "tmpfs"];
+/// Folders that a boot or a timer empties, also if they are on a disk.
+const TEMPORARY_FOLDERS: [&str; 4] = ["/dev", "/run", "/tmp", "/var/tmp"];
+/// Folders whose mounts hold no data.
+const SYSTEM_FOLDERS: [&str; 4] = ["/dev", "/proc", "/run/user", "/sys"];
+
+/// Held while a record is written, because containers with the same storage start side by side.
+static WRITING: Mutex<()> = Mutex::new(());
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Used {
+    /// The volume's plugin had forgotten it, and no mount has shown its data since.
+    is_recreated: bool,
+}
+
+impl disk::json::Record for Used {
+    const FORMAT: u32 = 1;
+}
+
+#[derive(Clone)]
+pub(crate) struct UsedStorage {
+    data_root: PathBuf,
+}
+
+impl UsedStorage {
+    pub fn new(data_root: &Path) -> Self {
+        Self {
+            data_root: data_root.to_owned(),
+        }
+    }
+
+    /// Fails if `path` has been on a file system that is not mounted.
+    pub fn check_disk(&self, path: &Path) -> Result<()> {
+        let real = disk::resolve(path);
+        self.check_above(&real, &mount_of(&real)?)
+    }
+
+    /// Checks the disk of a path that a container is about to use, and remembers it.
+    pub fn use_path(&self, path: &Path) -> Result<()> {
+        let real = disk::resolve(path);
+        self.use_on(&real, &mount_of(&real)?)
+    }
+
+    fn use_on(&self, real: &Path, mount: &Mount) -> Result<()> {
+        self.check_above(real, mount)?;
+        let is_system = SYSTEM_FOLDERS
+            .iter()
+            .any(|dir| mount.point.starts_with(dir));
+        if !is_system && !is_temporary_type(mount) && !self.has_data_root(mount) {
+            remember(&self.disk_record(&mount.point));
+        }
+        Ok(())
+    }
+
+    /// Looks for a remembered mount point between a path and the mount that has it now.
+    fn check_above(&self, real: &Path, mount: &Mount) -> Result<()> {
+        // A resolved path may end in a slash, which the error should not show.
+        let real = real.components().as_path();
+        for point in real.ancestors().take_while(|point| *point != mount.point) {
+            let record = self.disk_record(point);
+            if load(&record)?.is_some() {
+                return Err(Error::unavailable(format!(
+                    "cannot use {}, because {} is not mounted: mount it or, if that disk is gone on purpose, remove {}",
+                    real.display(),
+                    point.display(),
+                    record.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the folder of a local volume is on a missing disk, or is missing although a container has used it.
+    pub fn check_volume(&self, name: &str, folder: &Path) -> Result<()> {
+        self.check_disk(folder)?;
+        if !folder.exists() && self.volume(name)?.is_some() {
+            return Err(missing_folder(folder));
+        }
+        Ok(())
+    }
+
+    /// Checks the folder of a local volume that a container is about to use, and remembers it.
+    pub fn use_volume(&self, name: &str, folder: &Path, is_named: bool) -> Result<()> {
+        let real = disk::resolve(folder);
+        let mount = mount_of(&real)?;
+        self.use_on(&real, &mount)?;
+        if !real.exists() {
+            return Err(missing_folder(&real));
+        }
+        let is_lasting = !is_temporary_type(&mount) || self.has_data_root(&mount);
+        if is_named
+            && is_lasting
+            && let Some(record) = self.volume_record(name)
+        {
+            remember(&record);
+        }
+        Ok(())
+    }
+
+    /// Decides whether a plugin may create a volume that it does not know. Some plugins forget their volumes when they restart,
+    /// and find the data again by the options. The next mount shows whether they did.
+    pub fn allow_creation(&self, name: &str, has_options: bool) -> Result<()> {
+        let Some((record, _)) = self.volume(name)? else {
+            return Ok(());
+        };
+        if !has_options {
+            return Err(lost_by_plugin(name, &record));
+        }
+        save(&record, &Used { is_recreated: true })
+    }
+
+    /// Checks the folder at which a plugin has mounted a volume, and remembers the volume.
+    pub fn use_plugins_volume(&self, name: &str, folder: &Path) -> Result<()> {
+        if let Some((record, used)) = self.volume(name)?
+            && used.is_recreated
+        {
+            let entries = std::fs::read_dir(folder).doing(format!("read {}", folder.display()))?;
+            if entries
+                .flatten()
+                .all(|entry| entry.file_name() == "lost+found")
+            {
+                return Err(lost_by_plugin(name, &record));
+            }
+            return save(&record, &Used::default());
+        }
+        if let Some(record) = self.volume_record(name) {
+            remember(&record);
+        }
+        Ok(())
+    }
+
+    /// Forgets a volume, and the disks that were mounted at or in its folder.
+    pub fn forget_volume(&self, name: &str) -> Result<()> {
+        let Some(record) = self.volume_record(name) else {
+            return Ok(());
+        };
+        let what = format!("forget volume {name}");
+        let folder = disk::resolve(&self.data_root.join("volumes")).join(name);
+        disk::remove_dir_all(&self.disk_folder(&folder)).doing(&what)?;
+        disk::remove_file(&record, Survives::PowerCut).doing(&what)
+    }
+
+    /// Whether the records are on this mount or below it, and so cannot be read without it.
+    fn has_data_root(&self, mount: &Mount) -> bool {
+        disk::resolve(&self.data_root).starts_with(&mount.point)
+    }
+
+    fn disk_folder(&self, point: &Path) -> PathBuf {
+        let relative = point.strip_prefix("/").unwrap_or(point);
+        self.data_root.join("used/disks").join(relative)
+    }
+
+    fn disk_record(&self, point: &Path) -> PathBuf {
+        self.disk_folder(point).join("disk.json")
+    }
+
+    /// Returns `None` for a plugin's name that is no file name.
+    fn volume_record(&self, name: &str) -> Option<PathBuf> {
+        let is_file_name = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
+        is_file_name.then(|| self.data_root.join("used/volumes").join(name))
+    }
+
+    fn volume(&self, name: &str) -> Result<Option<(PathBuf, Used)>> {
+        let Some(record) = self.volume_record(name) else {
+            return Ok(None);
+        };
+        let used = load(&record)?;
+        Ok(used.map(|used| (record, used)))
+    }
+}
+
+/// Fails if a folder that a container has used is missing, unless it was in a place for temporary files.
+pub(crate) fn check_used_folder(folder: &Path) -> Result<()> {
+    if folder.exists() {
+        return Ok(());
+    }
+    let real = disk::resolve(folder);
+    if is_temporary(&real, &mount_of(&real)?) {
+        return Ok(());
+    }
+    Err(missing_folder(&real))
+}
+
+fn is_temporary(real: &Path, mount: &Mount) -> bool {
+    let is_emptied = |dir: &&str| real.starts_with(dir) && Path::new(dir).starts_with(&mount.point);
+    let is_root = mount.point.parent().is_none();
+    TEMPORARY_FOLDERS.iter().any(is_emptied) || (is_temporary_type(mount) && !is_root)
+}
+
+fn is_temporary_type(mount: &Mount) -> bool {
+    TEMPORARY_TYPES.contains(&mount.file_system.as_str())
+}
+
+/// Returns the innermost mount that has a path without links.
+fn mount_of(real: &Path) -> Result<Mount> {
+    let mounts = disk::mounts("/proc/self").doing("read the host's mounts")?;
+    let above = mounts
+        .into_iter()
+        .filter(|mount| real.starts_with(&mount.point));
+    let innermost = above.max_by_key(|mount| mount.point.components().count());
+    // The table of a process in a chroot lacks its root.
+    Ok(innermost.unwrap_or_else(|| mount_at("/", "")))
+}
+
+fn mount_at(point: &str, file_system: &str) -> Mount {
+    Mount {
+        root: "/".into(),
+        point: point.into(),
+        is_shared: false,
+        is_slave: false,
+        file_system: file_system.to_owned(),
+    }
+}
+
+fn load(record: &Path) -> Result<Option<Used>> {
+    if !record.is_file() {
+        return Ok(None);
+    }
+    disk::json::load(record).doing(format!("read {}", record.display()))
+}
+
+fn save(record: &Path, used: &Used) -> Result<()> {
+    let what = format!("write {}", record.display());
+    let _writing = WRITING.lock();
+    if let Some(folder) = record.parent() {
+        disk::create_dirs(folder, 0o700).doing(&what)?;
+    }
+    disk::json::save(record, used, Survives::PowerCut).doing(&what)
+}
+
+/// Writes a record unless it exists. A full disk does not stop the container, and the next start tries again.
+fn remember(record: &Path) {
+    if !record.exists()
+        && let Err(error) = save(record, &Used::default())
+    {
+        tracing::warn!(%error, "failed to remember a container's storage");
+    }
+}
+
+fn missing_folder(folder: &Path) -> Error {
+    let folder = folder.display();
+    Error::unavailable(format!(
+        "{folder} is missing, but a container has used it: restore it or, to start without its data, run: mkdir -p {folder}"
+    ))
+}
+
+fn lost_by_plugin(name: &str, record: &Path) -> Error {
+    Error::unavailable(format!(
+        "the plugin has lost the volume {name}, which a container has used: restore it or, to start without its data, remove {}",
+        record.display()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_used_disk_is_needed_until_its_record_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let used = UsedStorage::new(dir.path());
+        let root = mount_at("/", "ext4");
+        let films = Path::new("/mnt/nas/films");
+        used.use_on(films, &root).unwrap();
+        used.use_on(films, &mount_at("/mnt/nas", "tmpfs")).unwrap();
+        used.use_on(films, &root).unwrap();
+
+        used.use_on(films, &mount_at("/mnt/nas", "nfs4")).unwrap();
+        let record = dir.path().join("used/disks/mnt/nas/disk.json");
+        for source in ["/mnt/nas", "/mnt/nas/films", "/mnt/nas/new"] {
+            let error = used.use_on(Path::new(source), &root).unwrap_err().message;
+            assert!(error.contains("/mnt/nas is not mounted"), "{error}");
+            assert!(error.ends_with(record.to_str().unwrap()), "{error}");
+        }
+        used.use_on(Path::new("/mnt"), &root).unwrap();
+        used.use_on(Path::new("/mnt/nas2"), &root).unwrap();
+        std::fs::remove_file(record).unwrap();
+        used.use_on(films, &root).unwrap();
+    }
+
+    #[test]
+    fn only_temporary_folders_may_vanish() {
+        for (path, point, file_system, expected) in [
+            ("/tmp/a", "/", "ext4", true),
+            ("/tmp/a", "/tmp", "ext4", true),
+            ("/run/a", "/run", "tmpfs", true),
+            ("/cache/a", "/cache", "tmpfs", true),
+            ("/srv/a", "/", "ext4", false),
+            ("/srv/a", "/", "overlay", false),
+            ("/run/media/usb/a", "/run/media/usb", "ext4", false),
+        ] {
+            let mount = mount_at(point, file_system);
+            assert_eq!(is_temporary(Path::new(path), &mount), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_used_volume_is_needed_until_it_is_forgotten() {
+        let dir = tempfile::tempdir().unwrap();
+        let used = UsedStorage::new(dir.path());
+        let data = dir.path().join("volumes/rows/_data");
+        used.check_volume("rows", &data).unwrap();
+        std::fs::create_dir_all(&data).unwrap();
+        used.use_volume("rows", &data, true).unwrap();
+        std::fs::remove_dir(&data).unwrap();
+        used.check_volume("rows", &data).unwrap_err();
+        std::os::unix::fs::symlink("nowhere", &data).unwrap();
+        used.use_volume("rows", &data, true).unwrap_err();
+        used.forget_volume("rows").unwrap();
+        used.check_volume("rows", &data).unwrap();
+    }
+
+    #[test]
+    fn a_volume_that_its_plugin_has_forgotten_has_to_show_data() {
+        let dir = tempfile::tempdir().unwrap();
+        let used = UsedStorage::new(dir.path());
+        let folder = dir.path().join("mounted");
+        std::fs::create_dir_all(folder.join("lost+found")).unwrap();
+        used.allow_creation("rows", false).unwrap();
+        used.use_plugins_volume("rows", &folder).unwrap();
+        used.allow_creation("rows", false).unwrap_err();
+        used.allow_creation("rows", true).unwrap();
+        used.use_plugins_volume("rows", &folder).unwrap_err();
+        std::fs::write(folder.join("table"), "").unwrap();
+        used.use_plugins_volume("rows", &folder).unwrap();
+        std::fs::remove_file(folder.join("table")).unwrap();
+        used.use_plugins_volume("rows", &folder).unwrap();
+    }
+}
