@@ -268,7 +268,15 @@ fn a_managed_plugin_that_hangs_or_dies_costs_only_its_users() {
     });
     assert_fails(&h1, "docker run --rm -v of-bad:/v busybox true", why);
     h1.restart_daemon().unwrap();
-    h1.ok("docker run --rm -v of-good:/a -v other:/b busybox true");
+    let uses_other = "docker run --rm -v of-good:/a -v other:/b busybox true";
+    assert_fails(
+        &h1,
+        uses_other,
+        "plugin \"bad:latest\" may have the volume other",
+    );
+    h1.ok(&format!(
+        "docker volume create -d local other && {uses_other}"
+    ));
     std::fs::remove_file(folder(&h1, "bad").join("propagated-mount/broken")).unwrap();
     eventually_eq(60, 0, || {
         h1.sh("docker run --rm -v of-bad:/v busybox true").status
