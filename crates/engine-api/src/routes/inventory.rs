@@ -62,6 +62,13 @@ async fn inventory(State(api): State<Api>, _: FromManager, params: Params) -> Re
         let volume = if engine.has_volume_record(&name)? {
             engine.volume(&name).await
         } else if let Ok(volume) = timeout_at(search_end, engine.volume(&name)).await {
+            // A plugin that is away on one node must not stop every new volume of the swarm. That node refuses it itself.
+            if volume
+                .as_ref()
+                .is_err_and(|error| error.kind == ErrorKind::Unavailable)
+            {
+                continue;
+            }
             volume
         } else {
             continue;
