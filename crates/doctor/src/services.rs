@@ -8,18 +8,10 @@ use crate::report::Report;
 use crate::requests::survey;
 
 pub async fn check(report: &mut Report, host: &str) {
-    let (at_risk, copies, missing): (Vec<String>, Vec<VolumeCopy>, BTreeMap<String, Vec<String>>) = tokio::join!(
-        survey(host, "/pontoon/services-at-risk"),
+    let (copies, missing): (Vec<VolumeCopy>, BTreeMap<String, Vec<String>>) = tokio::join!(
         survey(host, "/pontoon/volumes"),
         survey(host, "/pontoon/missing-images"),
     );
-    if !at_risk.is_empty() {
-        report.warning(
-            "volumes",
-            format!("if a node fails, these services start on another with empty volumes: {}", at_risk.join(", ")),
-            "give each the label pontoon.stay-with-volumes=true or false, or run pontoon swarm stay-with-volumes on",
-        );
-    }
     for same_name in copies.chunk_by(|a, b| a.name == b.name) {
         check_copies(report, same_name);
     }
@@ -36,7 +28,11 @@ pub async fn check(report: &mut Report, host: &str) {
 }
 
 fn check_copies(report: &mut Report, copies: &[VolumeCopy]) {
-    let filled = Vec::from_iter(copies.iter().filter(|copy| copy.has_data == Some(true)));
+    let filled = Vec::from_iter(
+        copies
+            .iter()
+            .filter(|copy| copy.has_data == Some(true) && !copy.is_moved),
+    );
     let services = BTreeSet::from_iter(copies.iter().flat_map(|copy| &copy.expect_one_copy));
     let ([first, _, ..], Some(service)) = (&filled[..], services.first()) else {
         return;

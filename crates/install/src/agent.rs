@@ -1,7 +1,6 @@
 //! Serves the requests of `pontoon node` on a host, as root, in a temporary folder.
 
 use std::fs::File;
-use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::io::{self, Read as _, Write as _};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -15,10 +14,10 @@ use crate::host::{
     self, Journal, Manual, MeshSettings, OWN_PROGRAM, Step, beside_docker, engine_in_mesh, packages,
 };
 use crate::ports;
-use crate::protocol::{ApiCall, Installed, Membership, Reply, Request, ask, get, release};
+use crate::protocol::{
+    ApiCall, Installed, Membership, Operation, Reply, Request, ask, get, release,
+};
 use crate::run::{call, is_installed};
-
-const TMPFS: i128 = 0x0102_1994;
 
 struct Agent {
     manual: Manual,
@@ -34,6 +33,7 @@ struct Agent {
     /// There may be changes, and nobody has said yet that they stay.
     is_pending: bool,
     lock: Option<File>,
+    operation: Option<Operation>,
 }
 
 /// Returns when standard input ends.
@@ -49,6 +49,7 @@ pub async fn serve(manual: Manual, mesh_settings: fn() -> Result<MeshSettings>) 
         was_empty: false,
         is_pending: false,
         lock: None,
+        operation: None,
     };
     send(&Reply::Done(Value::Null));
     while let Some(request) = receive(agent.is_pending) {
@@ -138,6 +139,14 @@ impl Agent {
     async fn handle(&mut self, request: Request) -> Result<Value> {
         match request {
             Request::Api(call) => return ask(call).await,
+            Request::StartOperation(path) => {
+                let operation = Operation::start(&api_client::local_daemon(), &path).await?;
+                self.operation = Some(operation);
+            }
+            Request::NextLine => {
+                let operation = self.operation.as_mut().context("no operation runs")?;
+                return Ok(json!(operation.next_line().await?));
+            }
             Request::Install => self.install().await?,
             Request::AddBuilder if is_installed("buildah") => {}
             Request::AddBuilder => self.journal.apply(&[Step::TryPackage("buildah")])?,
@@ -190,10 +199,6 @@ impl Agent {
             Request::CheckRemoval => {
                 self.lock()?;
                 self.plan_removal()?;
-            }
-            Request::HasData(path) => {
-                let found = has_data(&path).with_context(|| format!("cannot read {path}"))?;
-                return Ok(json!(found));
             }
             Request::Remove => Journal::new(progress).apply(&self.plan_removal()?)?,
             Request::UpgradePackage { format, length } => {
@@ -414,25 +419,4 @@ async fn check(is_chosen: fn(&str) -> bool) -> Result<()> {
         );
     }
     Ok(())
-}
-
-/// Answers [`Request::HasData`].
-fn has_data(path: &str) -> io::Result<Option<bool>> {
-    let real = match std::fs::canonicalize(path) {
-        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => {
-            return Ok((!swarm_node::is_without_data(path)).then_some(false));
-        }
-        real => real?,
-    };
-    let system = rustix::fs::statfs(&real)?;
-    // A disk can be mounted below `/run`. The kernel's file systems have no blocks.
-    let is_disk = system.f_blocks > 0 && i128::from(system.f_type) != TMPFS;
-    if swarm_node::is_without_data(&real.to_string_lossy()) && !is_disk {
-        return Ok(None);
-    }
-    let found = std::fs::metadata(&real)?;
-    if found.is_dir() {
-        return Ok(Some(std::fs::read_dir(&real)?.next().is_some()));
-    }
-    Ok(found.is_file().then_some(found.len() > 0))
 }

@@ -5,15 +5,20 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use engine_types::from_reply;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, Lines};
 
 #[derive(Serialize, Deserialize)]
 pub enum Request {
     Api(ApiCall),
+    /// Starts an [`Operation`] with a POST request for this path. The end of the connection cancels it.
+    StartOperation(String),
+    /// Answered by [`Operation::next_line`].
+    NextLine,
     /// Checks the host, and installs Pontoon unless it runs.
     Install,
     /// Installs what `docker build` needs.
@@ -59,9 +64,6 @@ pub enum Request {
     Upgrade,
     /// Fails if Pontoon could not be removed.
     CheckRemoval,
-    /// Answered by whether the host has this folder or file, with anything in it. `null` for what never holds data: a
-    /// socket, a device, or a file system in memory below a system folder.
-    HasData(String),
     /// Removes Pontoon, or its package. The data root stays.
     Remove,
     /// Installs a package. Its bytes follow the line.
@@ -176,6 +178,26 @@ impl ApiCall {
             return Ok(Value::Null);
         }
         Ok(serde_json::from_slice(&body)?)
+    }
+}
+
+/// A request that may take hours, and whose answer has a line for each step. The daemon cancels it when the connection ends.
+pub struct Operation(Lines<Box<dyn AsyncBufRead + Send + Sync + Unpin>>);
+
+impl Operation {
+    pub async fn start(host: &str, path: &str) -> Result<Self> {
+        let answer = api_client::post_and_follow(host, path).await?;
+        let answer: Box<dyn AsyncBufRead + Send + Sync + Unpin> = Box::new(answer);
+        Ok(Self(answer.lines()))
+    }
+
+    /// Returns `None` if no line comes within a second, so that the caller notices Ctrl-C. The end of the answer is an error.
+    pub async fn next_line(&mut self) -> Result<Option<String>> {
+        const ENDED: &str = "the daemon's answer has ended early";
+        match tokio::time::timeout(Duration::from_secs(1), self.0.next_line()).await {
+            Ok(line) => Ok(Some(line.context(ENDED)?.context(ENDED)?)),
+            Err(_) => Ok(None),
+        }
     }
 }
 

@@ -9,6 +9,7 @@ mod exec;
 mod forward;
 mod images;
 pub mod inventory;
+mod leaving;
 pub mod networking;
 mod networks;
 mod plugins;
@@ -18,6 +19,7 @@ mod services;
 mod stats;
 mod streams;
 mod swarm;
+mod swarm_data;
 mod system;
 mod unsupported;
 mod volumes;
@@ -39,6 +41,7 @@ pub fn router() -> Router<Api> {
         .merge(forward::routes())
         .merge(images::routes())
         .merge(inventory::routes())
+        .merge(leaving::routes())
         .merge(networking::routes())
         .merge(networks::routes())
         .merge(plugins::routes())
@@ -48,6 +51,7 @@ pub fn router() -> Router<Api> {
         .merge(stats::routes())
         .merge(streams::routes())
         .merge(swarm::routes())
+        .merge(swarm_data::routes())
         .merge(system::routes())
         .merge(unsupported::routes())
         .merge(volumes::routes())

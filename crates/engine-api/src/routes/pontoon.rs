@@ -1,4 +1,4 @@
-//! `/pontoon`: additions to Docker's API that need the engine or the swarm. `networking.rs` has the others.
+//! `/pontoon`: additions to Docker's API that need the engine or the swarm. `networking.rs`, `swarm_data.rs` and `leaving.rs` have the others.
 //!
 //! * `GET /pontoon/explain?from=CONTAINER&to=CONTAINER|NAME|ADDRESS&port=PORT&node=HOSTNAME`: diagnosis of the connectivity between them
 //! * `GET /pontoon/traffic?seconds=N`: flows, containers and paths between nodes; on a manager, of the whole swarm; with `mesh=1`, of a whole mesh
@@ -12,11 +12,7 @@
 //! * `GET` and `POST /pontoon/join-tokens?role=ROLE&seconds=N&uses=N`: lists join tokens that end, and makes one
 //! * `POST /pontoon/join-tokens/remove?id=ID`
 //! * `GET /pontoon/ipv6-clients`, `POST /pontoon/ipv6-clients?on=`: whether IPv6 clients reach the ports of services
-//! * `GET /pontoon/stay-with-volumes`, `POST /pontoon/stay-with-volumes?on=`: the default for services without that label
-//! * `GET /pontoon/services-at-risk`: the services that would leave their volumes if a node failed
-//! * `GET /pontoon/volumes`: the volumes of all nodes, with their users
 //! * `GET /pontoon/missing-images`: by the name of each manager, the services whose pinned images it lacks
-//! * `POST /pontoon/release?slot=SERVICE[.SLOT]&to=NODE`: lets waiting slots start without their volumes
 //! * `POST /pontoon/rotate-keys`: replaces the keys for gossip and for encrypted networks
 //! * `POST /pontoon/leave`: tells the other hosts that this one leaves its mesh. The daemon has to be restarted afterwards
 //! * `POST /pontoon/approve-node?node=NODE`: lets a node come back whose certificate has expired
@@ -63,14 +59,7 @@ pub fn routes() -> Router<Api> {
             "/pontoon/ipv6-clients",
             get(ipv6_clients).merge(post(set_ipv6_clients)),
         )
-        .route(
-            "/pontoon/stay-with-volumes",
-            get(stay_with_volumes).merge(post(set_stay_with_volumes)),
-        )
-        .route("/pontoon/services-at-risk", get(services_at_risk))
-        .route("/pontoon/volumes", get(volumes))
         .route("/pontoon/missing-images", get(missing_images))
-        .route("/pontoon/release", post(release))
         .route("/pontoon/rotate-keys", post(rotate_keys))
         .route("/pontoon/leave", post(leave_mesh))
         .route("/pontoon/approve-node", post(approve_node))
@@ -210,36 +199,8 @@ async fn set_ipv6_clients(State(api): State<Api>, params: Params) -> Reply {
     no_content()
 }
 
-async fn stay_with_volumes(State(api): State<Api>) -> Reply {
-    ok(&api.backend.cluster.stays_with_volumes().await?)
-}
-
-async fn set_stay_with_volumes(State(api): State<Api>, params: Params) -> Reply {
-    api.backend
-        .cluster
-        .set_stay_with_volumes(is_on(&params)?)
-        .await?;
-    no_content()
-}
-
-async fn services_at_risk(State(api): State<Api>) -> Reply {
-    ok(&api.backend.cluster.services_at_risk()?)
-}
-
-async fn volumes(State(api): State<Api>) -> Reply {
-    ok(&api.backend.cluster.volume_copies().await?)
-}
-
 async fn missing_images(State(api): State<Api>) -> Reply {
     ok(&api.backend.cluster.missing_images().await?)
-}
-
-async fn release(State(api): State<Api>, params: Params) -> Reply {
-    api.backend
-        .cluster
-        .release(params.text("slot"), params.optional("to"))
-        .await?;
-    no_content()
 }
 
 async fn leave_mesh(State(host): State<Networking>) -> Reply {

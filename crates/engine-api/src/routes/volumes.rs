@@ -61,5 +61,5 @@ async fn prune(
     if !version.at_least(42) {
         filters.0.insert("all".into(), vec!["true".into()]);
     }
-    ok(&api.backend.engine.volume_prune(&filters).await?)
+    ok(&api.backend.cluster.volume_prune(&filters).await?)
 }

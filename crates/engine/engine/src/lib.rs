@@ -97,3 +97,4 @@ pub use spec::seccomp::has_seccomp_filter;
 pub use streams::{Attached, StdStream};
 pub use user_namespace::in_user_namespace;
 pub use volume::secrets::SecretFile;
+pub use volume::store::ANONYMOUS as ANONYMOUS_VOLUME;

@@ -1,6 +1,6 @@
 //! `docker volume`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use engine_types::volume::{CreateRequest, ListResponse, PruneReport, Volume};
@@ -11,7 +11,7 @@ use crate::error::{blocking, wait};
 use crate::files::directory::has_entries;
 use crate::files::tree;
 use crate::model::mount::ContainerMount;
-use crate::volume::store::{ANONYMOUS, check};
+use crate::volume::store::{ANONYMOUS, LOCAL, check};
 
 impl Inner {
     /// Ids of the containers that have a volume or are being created with it.
@@ -78,7 +78,12 @@ impl Engine {
             }
             for name in names.into_iter().flatten() {
                 // It is not gone if it has a device, or belongs to a plugin.
-                if !found.contains_key(&name) && volumes.get(&name).is_ok() {
+                let is_gone = || {
+                    let error = volumes.get(&name).err();
+                    error.is_some_and(|error| error.kind == ErrorKind::NotFound)
+                        && volumes.check_present(&name).is_ok()
+                };
+                if !found.contains_key(&name) && !is_gone() {
                     found.insert(name, false);
                 }
             }
@@ -112,6 +117,45 @@ impl Engine {
     pub async fn volume(&self, name: &str) -> Result<Volume> {
         let (volumes, name) = (self.inner.volumes.clone(), name.to_owned());
         blocking(move || volumes.get(&name)).await
+    }
+
+    /// Returns a volume that this host has created or used. Fails if it only seems to be missing or empty, because its disk is.
+    pub async fn recorded_volume(&self, name: &str) -> Result<Option<Volume>> {
+        self.check_data_root()?;
+        let volumes = self.inner.volumes.clone();
+        let name = name.to_owned();
+        blocking(move || {
+            if check(&name).is_err() {
+                return Ok(None);
+            }
+            let driver = volumes.driver(&name)?;
+            if driver.as_deref().is_none_or(|driver| driver == LOCAL) {
+                volumes.check_present(&name)?;
+            }
+            driver.map(|_| volumes.get(&name)).transpose()
+        })
+        .await
+    }
+
+    /// Fails if a path has been on a file system that is not mounted.
+    pub async fn check_disk(&self, path: &Path) -> Result<()> {
+        let used = self.inner.volumes.used.clone();
+        let path = path.to_owned();
+        blocking(move || used.check_disk(&path)).await
+    }
+
+    pub async fn local_volume_names(&self) -> Result<Vec<String>> {
+        let volumes = self.inner.volumes.clone();
+        blocking(move || volumes.local_names()).await
+    }
+
+    /// Gives a local volume another name. Containers that have it keep the old name.
+    pub async fn volume_rename(&self, name: &str, new: &str) -> Result<()> {
+        let _lock = self.inner.volumes.lock_name(name).await;
+        let volumes = self.inner.volumes.clone();
+        let name = name.to_owned();
+        let new = new.to_owned();
+        blocking(move || volumes.rename(&name, &new)).await
     }
 
     /// Whether this host has created or used the volume. Asks no plugin.
@@ -149,8 +193,12 @@ impl Engine {
         blocking(move || volumes.delete(&name, force)).await
     }
 
-    /// Removes unused volumes: anonymous ones and, with the filter `all`, the others.
-    pub async fn volume_prune(&self, filters: &Filters) -> Result<PruneReport> {
+    /// Removes unused volumes that are not `needed`: anonymous ones and, with the filter `all`, the others.
+    pub async fn volume_prune(
+        &self,
+        filters: &Filters,
+        needed: BTreeSet<String>,
+    ) -> Result<PruneReport> {
         filters.validate(&["all", "label", "label!"])?;
         self.check_data_root()?;
         let all = filters.boolean("all")?.unwrap_or(false);
@@ -166,6 +214,7 @@ impl Engine {
                 let labels = volume.labels.unwrap_or_default();
                 // Those with a file system of their own take no space here. Docker leaves them alone, too.
                 let wanted = volume.options.is_none()
+                    && !needed.contains(&volume.name)
                     && inner.volumes.exists(&volume.name)
                     && (all || labels.contains_key(ANONYMOUS))
                     && filters.selects_labels(&labels)

@@ -28,4 +28,5 @@ mod tests;
 pub use digest::digest;
 pub use receiver::{Progress, Receiver};
 pub use sender::Sender;
-pub use target::{clear, is_incomplete, is_vacant};
+pub use target::{is_incomplete, is_vacant};
+pub use tree::MARKER;

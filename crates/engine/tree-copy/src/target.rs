@@ -36,29 +36,6 @@ pub fn is_vacant(path: &Path) -> io::Result<bool> {
     Ok(is_incomplete(path) || contents(&Tree::open(path)?)?.is_empty())
 }
 
-/// Empties a directory or file, so that a receiver may take it. It fails while a receiver has it.
-pub fn clear(path: &Path) -> io::Result<()> {
-    let tree = match Tree::open(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        other => other?,
-    };
-    let clear = || {
-        disk::check_root(path)?;
-        let lock = lock(&tree)?;
-        if tree.is_file() {
-            tree.root.open_file(true)?.set_len(0)?;
-        } else {
-            // The marker keeps a half-removed tree from counting as data. A full disk has no room for it.
-            let _ = mark(&tree);
-            empty(&tree)?;
-            unmark(&tree)?;
-        }
-        remove_sibling(&path.canonicalize()?)?;
-        lock.sync_all()
-    };
-    clear().map_err(|error| at(path, error))
-}
-
 /// A locked and marked path. Dropping it before [`Target::commit`] removes what was written.
 pub(crate) struct Target {
     /// The directory or empty file at the path.

@@ -11,7 +11,8 @@ use rustix::io::Errno;
 
 use crate::node::Node;
 
-pub(crate) const MARKER: &str = ".pontoon-incomplete";
+/// The file that marks a tree as incomplete.
+pub const MARKER: &str = ".pontoon-incomplete";
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
 const MAX_PATH: usize = 64 << 10;

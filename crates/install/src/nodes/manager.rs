@@ -3,6 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use encodings::percent;
+use engine_types::leaving::Leaving;
+use engine_types::pontoon::MoveProgress;
 use engine_types::{from_reply, network, swarm, system};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -12,8 +15,8 @@ use tokio::sync::Mutex;
 
 use super::logins::{Login, THIS_HOST};
 use super::remote::{Access, Remote};
-use super::terminal::check_interrupt;
-use crate::protocol::{ApiCall, Request, release};
+use super::terminal::{check_interrupt, report};
+use crate::protocol::{ApiCall, Operation, Request, release};
 
 /// Long enough for the managers to elect a leader.
 pub const ELECTION: Duration = Duration::from_secs(30);
@@ -89,6 +92,52 @@ impl Manager {
         self.get("/pontoon/anywhere").await
     }
 
+    /// Asks what the swarm would lose with the nodes of these ids. A brief answer leaves out their data.
+    pub async fn leaving(&self, ids: &[&str], is_brief: bool) -> Result<Leaving> {
+        let mut path = format!("/pontoon/leaving?brief={is_brief}");
+        for id in ids {
+            path += &format!("&node={}", percent::encode(id));
+        }
+        let answer = self.ask(ApiCall::new("GET", &path)).await;
+        // Only the text of an error passes through ssh.
+        if let Err(error) = &answer {
+            ensure!(
+                !format!("{error:#}").contains("the daemon has no /pontoon/leaving"),
+                "the manager is too old to say what a node holds: finish the upgrade first with pontoon node upgrade"
+            );
+        }
+        Ok(serde_json::from_value(answer?)?)
+    }
+
+    /// Moves `SERVICE[.SLOT]` with its data, and prints the progress. After an error, closing the manager cancels the move.
+    pub async fn move_slot(&self, slot: &str, node_id: &str, is_dry_run: bool) -> Result<()> {
+        let path = format!(
+            "/pontoon/move?slot={}&to={}&dry-run={is_dry_run}",
+            percent::encode(slot),
+            percent::encode(node_id)
+        );
+        match self {
+            Self::Socket(host) => {
+                let mut operation = Operation::start(host, &path).await?;
+                while !report_move(slot, operation.next_line().await?)? {
+                    check_interrupt()?;
+                }
+            }
+            Self::Ssh(remote) => {
+                let mut remote = remote.lock().await;
+                remote.ask(Request::StartOperation(path)).await?;
+                loop {
+                    let line = remote.ask(Request::NextLine).await?;
+                    if report_move(slot, serde_json::from_value(line)?)? {
+                        break;
+                    }
+                    check_interrupt()?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     pub async fn has_ingress(&self) -> Result<bool> {
         let networks: Vec<network::Inspect> = self.get("/networks").await?;
         Ok(networks.iter().any(|network| network.ingress))
@@ -144,6 +193,17 @@ impl Manager {
             remote.into_inner().close().await;
         }
     }
+}
+
+/// Prints a line of a move's progress, and returns whether the move is done.
+fn report_move(slot: &str, line: Option<String>) -> Result<bool> {
+    let Some(line) = line else {
+        return Ok(false);
+    };
+    let progress: MoveProgress = serde_json::from_str(&line)?;
+    ensure!(progress.error.is_empty(), "{}", progress.error);
+    report(slot, &progress.status);
+    Ok(progress.is_done)
 }
 
 /// A manager's status may have the address 0.0.0.0.

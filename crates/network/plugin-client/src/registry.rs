@@ -325,9 +325,8 @@ impl Plugins {
                     .contains(&Kind::Volume)
                     .then_some((name, Err(error)));
             };
-            let is_other = plugin
-                .as_ref()
-                .is_ok_and(|plugin| !plugin.kinds.contains(&Kind::Volume));
+            let known = self.active.lock().get(&name).cloned();
+            let is_other = known.is_some_and(|known| !known.kinds.contains(&Kind::Volume));
             (!is_other).then(|| (name, plugin.map(volume_driver)))
         });
         let mut managed = Vec::from_iter(self.managed.borrow().values().cloned());

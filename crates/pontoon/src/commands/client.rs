@@ -111,7 +111,7 @@ pub fn request_to(host: &str, method: &str, path: &str) -> Result<Vec<u8>> {
     block_on(api_client::ask(host, method, path, TIMEOUT))
 }
 
-fn block_on<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
+pub fn block_on<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

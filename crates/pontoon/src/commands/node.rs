@@ -53,6 +53,7 @@ pub fn command() -> Command {
              To end a swarm, name all its nodes and add --force.",
         )
         .arg(hosts.required(true).help("Nodes, as ssh names them; localhost for this one"))
+        .arg(Arg::new("move-to").long("move-to").value_name("NODE").help("First move the services that have data there to this node, with their data"))
         .arg(flag("force").help("Also if a container or job would end for good, a service has data there, or a task runs nowhere else"));
     let remove = Command::new("rm")
         .about("Remove a node that is gone for good")
@@ -154,6 +155,7 @@ pub async fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
                 hosts: strings(m, "hosts"),
                 manager: client::host(m)?,
                 force: m.get_flag("force"),
+                move_to: m.get_one::<String>("move-to").cloned(),
                 timeout: timeout(m),
             };
             interruptible(leave.run(&access(m)?)).await

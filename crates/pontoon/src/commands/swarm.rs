@@ -75,9 +75,16 @@ pub fn command() -> Command {
                 .arg(host_arg()),
         )
         .subcommand(
-            Command::new("stay-with-volumes")
-                .about("Show or choose whether tasks with local volumes wait for the node that has them")
-                .arg(Arg::new("state").value_name("STATE").value_parser(["on", "off"]).help("The default for services without the label pontoon.stay-with-volumes"))
+            Command::new("move")
+                .about("Move a service's tasks to another node, with their volumes and folders")
+                .long_about(
+                    "Move a service's tasks to another node, with their volumes and folders.\n\n\
+                     The data is copied while the tasks run. Then they stop, the rest is copied and verified, and they start on the \
+                     new node. Services that share the data move too. If the move fails or is interrupted, the tasks go on with \
+                     the old copy. That copy stays until you remove it.",
+                )
+                .arg(Arg::new("slot").value_name("SERVICE[.SLOT]").required(true).help("All replicas of a service, or one, such as db.1"))
+                .arg(Arg::new("to").long("to").value_name("NODE").required(true).help("Name or id of the new node"))
                 .arg(host_arg()),
         )
         .subcommand(
@@ -115,7 +122,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     match matches.subcommand() {
         Some(("anywhere", m)) => anywhere::run(m),
         Some(("ipv6-clients", m)) => run_switch(m, "/pontoon/ipv6-clients"),
-        Some(("stay-with-volumes", m)) => run_switch(m, "/pontoon/stay-with-volumes"),
+        Some(("move", m)) => super::swarm_volumes::run_move(m),
         Some(("release", m)) => {
             let slot = m.get_one::<String>("slot").map_or("", String::as_str);
             let mut path = format!("/pontoon/release?slot={}", percent::encode(slot));

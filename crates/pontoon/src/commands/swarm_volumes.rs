@@ -1,10 +1,12 @@
-//! `pontoon swarm volumes`: which node has which volume.
+//! `pontoon swarm volumes` and `move`: which node has which volume.
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use clap::ArgMatches;
-use engine_types::pontoon::VolumeCopy;
+use encodings::percent;
+use engine_types::pontoon::{MoveProgress, VolumeCopy};
+use tokio::io::AsyncBufReadExt as _;
 
-use super::client::{request, wants_json};
+use super::client::{block_on, host, request, wants_json};
 use super::table::{Table, print_all, printable};
 
 pub fn run(matches: &ArgMatches) -> Result<()> {
@@ -20,9 +22,12 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         } else {
             copy.node
         };
-        let data = copy
-            .has_data
-            .map_or("unknown", |has_data| if has_data { "yes" } else { "none" });
+        let data = match copy.has_data {
+            Some(true) if copy.is_moved => "old",
+            Some(true) => "yes",
+            Some(false) => "none",
+            None => "unknown",
+        };
         rows.push([&copy.name, &node, data, &copy.users.join(", ")].map(printable));
     }
     let mut table = Table {
@@ -33,4 +38,30 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     Ok(print_all(&String::from_iter(
         rows.into_iter().map(|row| table.line(row)),
     ))?)
+}
+
+pub fn run_move(matches: &ArgMatches) -> Result<()> {
+    let argument = |name| {
+        percent::encode(matches.get_one::<String>(name).map_or("", String::as_str)).to_string()
+    };
+    let path = format!(
+        "/pontoon/move?slot={}&to={}",
+        argument("slot"),
+        argument("to")
+    );
+    let host = host(matches)?;
+    block_on(async {
+        let mut lines = api_client::post_and_follow(&host, &path).await?.lines();
+        while let Ok(Some(line)) = lines.next_line().await {
+            let progress: MoveProgress = serde_json::from_str(&line)?;
+            if !progress.error.is_empty() {
+                bail!("{}", printable(&progress.error));
+            }
+            print_all(&(printable(&progress.status) + "\n"))?;
+            if progress.is_done {
+                return Ok(());
+            }
+        }
+        bail!("the manager has stopped answering. One whole copy is in use: repeat the command")
+    })
 }

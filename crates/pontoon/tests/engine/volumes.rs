@@ -367,15 +367,17 @@ fn no_container_starts_on_a_stand_in_for_used_storage() {
 
     mount(&disk);
     let films = format!("{disk}/films");
+    let labels = "-l com.docker.compose.project=site -l com.docker.compose.service=films";
     h1.ok(&format!(
-        "docker run --name old -v {films}:/x busybox touch /x/film"
+        "docker run --name old {labels} -v {films}:/x busybox touch /x/film"
     ));
     h1.ok(&format!(
         "docker volume create -o type=none -o o=bind -o device={disk} bound"
     ));
     h1.ok(&format!("mv {films} {disk}/moved"));
     assert_refused("docker start old", "a container has used it");
-    assert_refused(&start(&films), "a container has used it");
+    let successor = format!("docker create {labels} -v {films}:/x busybox true");
+    assert_refused(&successor, "a container has used it");
     h1.ok(&format!("docker rm old && umount {disk}"));
     h1.restart_daemon().unwrap();
     for source in [disk.as_str(), films.as_str(), "bound"] {

@@ -9,7 +9,7 @@ use lab::Host;
 
 use crate::common::random::Random;
 use crate::common::swarm::{node_id, swarm_join};
-use crate::common::{Shell as _, TestLab, skip_on_docker, wait_until};
+use crate::common::{Shell as _, TestLab, binary, skip_on_docker, wait_until};
 use crate::hunt::{describe, hunt};
 use crate::player::Failure;
 
@@ -36,6 +36,9 @@ fn history(seed: u64) -> Vec<String> {
         "rejoin",
         "drain",
         "replace-manager",
+        "move",
+        "move",
+        "prune",
     ];
     Vec::from_iter((0..STEPS).map(|_| random.pick(&verbs).to_owned()))
 }
@@ -79,7 +82,7 @@ impl Site {
         self.make_build();
         self.service = format!("db{}", self.step);
         self.ok(&format!(
-            "docker service create -d --name {} -l pontoon.stay-with-volumes=true --mount src=data,dst=/data \
+            "docker service create -d --name {} --mount src=data,dst=/data \
              --update-order start-first --stop-grace-period 0s --restart-delay 0s {APP}",
             self.service
         ));
@@ -121,6 +124,30 @@ impl Site {
                     self.containers(&service).len().to_string() == replicas
                 });
                 // The second update keeps a rollback from scaling again.
+                self.update("--replicas 1", build);
+                self.update("--replicas 1", build);
+            }
+            "move" => {
+                let mut others = self.hosts.iter().filter(|host| host.name != holder.name);
+                let to = others.nth(step % 2).unwrap();
+                self.ok(&format!(
+                    "{} swarm move {service} --to {}",
+                    binary().display(),
+                    to.name
+                ));
+                if to.ok(&format!("docker ps -qf name=^{service}")).is_empty() {
+                    return Some(format!(
+                        "the move has ended, but no task runs on {}",
+                        to.name
+                    ));
+                }
+            }
+            "prune" => {
+                self.update("--replicas 0", build);
+                wait_until(90, verb, || self.containers(&service).is_empty());
+                for host in &self.hosts {
+                    host.ok("docker container prune -f && docker volume prune -af");
+                }
                 self.update("--replicas 1", build);
                 self.update("--replicas 1", build);
             }

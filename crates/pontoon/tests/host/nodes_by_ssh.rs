@@ -258,6 +258,78 @@ fn nodes_leave_by_the_context_that_init_has_created() {
 }
 
 #[lab::test(full, busy)]
+fn data_is_moved_off_a_node_that_leaves_or_waits_for_a_release() {
+    if skip_on_docker("node leave is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[4]);
+    let admin = Admin::new(lab.outside());
+    let [h1, h2, h3, h4] = lab.hosts();
+    let [m1, m2, _m3, m4] = [&h1, &h2, &h3, &h4].map(|host| admin.boot(host));
+    let add = format!(
+        "add --init --timeout 2m {} {} {} {}",
+        h1.addr, h2.addr, h3.addr, h4.addr
+    );
+    admin.node(&binary(), &add, 0);
+    let node = |arguments: String, status| {
+        let line = format!("{arguments} -H ssh://{}", h1.addr);
+        admin.node(&binary(), &line, status)
+    };
+    h1.import_busybox().unwrap();
+    // The services get no constraint, so the availability of the nodes places them.
+    let activate_only = |name: &str| {
+        h1.ok(
+            "for id in $(docker node ls -q); do docker node update --availability pause $id; done",
+        );
+        h1.ok(&format!("docker node update --availability active {name}"));
+    };
+    let start_on = |host: &Host, name: &str, options: &str| {
+        activate_only(&host.name);
+        h1.ok(&format!("docker service create -q --stop-signal KILL --name {name} --mount src={name}-data,dst=/data{options} busybox sleep 1d"));
+        host.ok(&format!(
+            "docker exec $(docker ps -qf name={name}) sh -c 'echo orders >/data/rows'"
+        ));
+    };
+    // The kernel ignores the type of a bind mount, so this share needs no server.
+    m1.ok("mkdir /share");
+    m2.ok("mkdir /share");
+    start_on(
+        &h2,
+        "shared",
+        ",volume-opt=type=nfs,volume-opt=o=bind,volume-opt=device=/share",
+    );
+    start_on(&h2, "moved", "");
+    start_on(&h3, "forced", "");
+    start_on(&h4, "lost", "");
+    activate_only("h1");
+
+    let refusal = node(format!("leave {}", h2.addr), 1);
+    assert!(refusal.contains("the data of moved.1 in moved-data would stay behind on h2"));
+    assert!(refusal.contains("--move-to NODE"));
+    assert!(!refusal.contains("shared"));
+    assert!(node(format!("leave --move-to h2 {}", h2.addr), 1).contains("would leave too"));
+    assert!(node(format!("leave --move-to h9 {}", h2.addr), 1).contains("has no node h9"));
+    node(format!("leave --move-to h1 {}", h2.addr), 0);
+    assert_eq!(
+        h1.ok("docker exec $(docker ps -qf name=moved) cat /data/rows"),
+        "orders"
+    );
+    assert_eq!(h1.ok("docker ps -qf name=shared | wc -l"), "1");
+    m2.ok("test -d /var/lib/pontoon/volumes/moved-data");
+
+    let output = node(format!("leave --force {}", h3.addr), 0);
+    assert!(output.contains("pontoon swarm release forced.1"));
+    assert!(!output.contains("runs on no other node"));
+
+    m4.ok("pontoon install --undo");
+    wait_until(90, "h4 is down", || h1.ok(NODES).contains("h4 Down"));
+    assert!(node("rm h4".into(), 0).contains("pontoon swarm release lost.1"));
+
+    m1.ok("pontoon swarm release forced.1 && pontoon swarm release lost.1");
+    eventually_eq(60, "4".to_owned(), || h1.ok("docker ps -q | wc -l"));
+}
+
+#[lab::test(full, busy)]
 fn a_node_stays_while_a_service_needs_it() {
     if skip_on_docker("node leave is Pontoon's") {
         return;
@@ -285,17 +357,12 @@ fn a_node_stays_while_a_service_needs_it() {
     h1.ok("docker node update --availability active h2");
     h1.ok("docker service rm proxy");
 
-    m2.ok("mkdir -p /rows/1 /empty && touch /rows/1/first && echo row >/table");
-    // The machine's root is in memory, so an overlay stands for the disk.
-    m2.ok("mkdir /run/disk && mount -t overlay -o lowerdir=/rows:/srv disk /run/disk && ln -s /rows /run/link");
+    m2.ok("mkdir -p /rows/1 && touch /rows/1/first && echo row >/table");
     for (name, folder) in [
         ("db", "/rows/1"),
         ("shards", "/rows/{{.Task.Slot}}"),
         ("file", "/table"),
-        ("disk", "/run/disk"),
-        ("link", "/run/link"),
-        ("unused", "/empty"),
-        ("unused-too", "/run"),
+        ("system", "/run"),
     ] {
         h1.ok(&format!("{create} --name {name} --replicas 0 --mount type=bind,src={folder},dst=/data busybox sleep 1d"));
     }
@@ -303,20 +370,15 @@ fn a_node_stays_while_a_service_needs_it() {
     assert!(refusal.contains("db may have data in /rows/1,"));
     assert!(refusal.contains("shards may have data in /rows/,"));
     assert!(refusal.contains("file may have data in /table,"));
-    assert!(!refusal.contains("unused"));
-    assert!(refusal.contains("disk may have data in /run/disk,"));
-    assert!(refusal.contains("link may have data in /run/link,"));
-    h1.ok("docker service rm db shards file disk link");
-    m2.ok("rmdir /empty && ln -s empty /empty");
-    assert!(node(&leave, 1).contains("cannot read /empty"));
-    m2.ok("rm /empty");
+    assert!(!refusal.contains("system may have data"));
+    h1.ok("docker service rm db shards file system");
 
     h1.ok("docker service create -q --name logs --stop-signal KILL --constraint node.hostname==h1 --mount type=bind,src=/etc,dst=/data busybox sleep 1d");
     h1.ok("docker swarm update --task-history-limit 100");
     h1.ok(&format!("{create} --name web --hostname {{{{.Node.Hostname}}}} busybox sh -c '[ $(hostname) = h2 ] && sleep 1d; sleep 2; false'"));
     h1.ok("docker service update -d --constraint-rm node.hostname==h2 web");
     let refusal = node(&leave, 1);
-    assert!(refusal.contains("warning: logs runs on other nodes, and /etc stays behind"));
+    assert!(refusal.contains("warning: logs uses /etc on other nodes"));
     assert!(refusal.contains("service web runs on no other node, or fails there"));
     // As after a command that was killed.
     h1.ok("docker node update --availability drain h2");

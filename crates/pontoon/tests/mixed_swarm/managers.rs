@@ -233,18 +233,27 @@ fn records_pass_through_a_docker_manager() {
     let (_lab, [first, docker]) = hosts([Pontoon, Docker]);
     let tried =
         |host: &Host, line: &str| wait_until(4 * TIMEOUT, line, || host.sh(line).status == 0);
-    let switch = format!("{} swarm stay-with-volumes", binary().display());
+    let listing = format!("{} swarm volumes", binary().display());
     swarm_init(&first);
     assert_eq!(swarm_join_as("manager", &docker, &first).status, 0);
     tried(&docker, "docker node ls");
     // The leader stores the first record together with its kind.
     create_service(&first, "db", "--mount src=data,dst=/data", "sleep 1d");
     wait_for_service(&first, "db", "1/1");
-    first.ok(&format!("{switch} on && docker node demote h1"));
+    first.ok("docker service scale -d db=0 && docker node demote h1");
     tried(&first, "docker node ls 2>&1 | grep 'not a swarm manager'");
     tried(&docker, "docker node promote h1");
-    eventually_eq(4 * TIMEOUT, "on\n".to_owned(), || first.sh(&switch).stdout);
+    tried(&first, &format!("{listing} | grep 'data .* db.1'"));
     assert_eq!(managers(&first)["h2"], "Leader");
-    first.ok(&format!("{switch} off"));
-    eventually_eq(TIMEOUT, "off".to_owned(), || first.ok(&switch));
+    // The search for a service's data writes and deletes an entry by way of Docker's leader.
+    first.ok("docker run --rm -v found:/data busybox touch /data/rows");
+    create_service(
+        &first,
+        "new",
+        "--replicas 0 --mount src=found,dst=/data",
+        "sleep 1d",
+    );
+    first.ok("docker volume rm found");
+    let said = first.ok("docker service update -d --force new 2>&1");
+    assert!(said.contains("new stays on the node"), "{said}");
 }

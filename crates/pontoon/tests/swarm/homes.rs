@@ -28,13 +28,15 @@ fn a_database_stays_with_its_volume_or_says_that_it_has_left() {
     };
     let program = binary();
     let pontoon = program.display();
-    let stay = "-l pontoon.stay-with-volumes=true";
     h1.ok("docker node update --availability pause h1");
     for (name, options) in [
-        ("stays", stay),
-        ("freed", stay),
-        ("moves", ""),
-        ("tied", "--constraint node.hostname==h2"),
+        ("stays", ""),
+        ("freed", ""),
+        ("moves", "-l pontoon.stay-with-volumes=false"),
+        (
+            "tied",
+            "-l pontoon.stay-with-volumes=false --constraint node.hostname==h2",
+        ),
     ] {
         h1.ok(&format!(
             "{CREATE_SERVICE} --name {name} --mount src={name},dst=/data {options} {DATABASE}"
@@ -42,8 +44,6 @@ fn a_database_stays_with_its_volume_or_says_that_it_has_left() {
         wait_for_replicas(60, &h1, name, "1/1");
     }
     h1.ok("docker node update --availability active h1");
-    let advice = h1.sh(&format!("{pontoon} doctor")).stdout;
-    assert!(advice.contains("empty volumes: moves\n"), "{advice}");
     assert!(
         h1.sh(&format!("{pontoon} swarm release stays"))
             .stderr
@@ -69,9 +69,8 @@ fn a_database_stays_with_its_volume_or_says_that_it_has_left() {
     assert_eq!(task_on(&h2, "stays"), first);
     assert_eq!(log(&h1, "stays"), "");
 
-    h1.ok(&format!(
-        "{pontoon} swarm stay-with-volumes on && docker node update --availability drain h1"
-    ));
+    h1.ok("docker service update -d --label-rm pontoon.stay-with-volumes moves");
+    h1.ok("docker node update --availability drain h1");
     says("moves", "waits for its volumes on node h1");
     lab.assert_clean();
 }
@@ -93,7 +92,7 @@ fn data_belongs_to_its_volume() {
     h2.ok("docker run --rm -v data:/data busybox sh -c 'echo seed >/data/log'");
     let database = DATABASE.replace("sleep 4", "sleep 1");
     let create = |name: &str| {
-        let options = "-l pontoon.stay-with-volumes=true --update-order start-first --mount src=data,dst=/data";
+        let options = "--update-order start-first --mount src=data,dst=/data";
         h1.ok(&format!(
             "{CREATE_SERVICE} --name {name} {options} {database} 2>&1"
         ))
@@ -103,7 +102,11 @@ fn data_belongs_to_its_volume() {
         expected += more;
         eventually_eq(90, expected.clone(), || log(&h2, "data"));
     };
-    assert!(create("db").contains("stops its old task first"));
+    let said = create("db");
+    assert!(
+        said.contains("stops its old task first") && said.contains("db stays on the node"),
+        "{said}"
+    );
     expect("");
     h1.ok("docker service update -d --force db");
     expect(" close open");
@@ -139,7 +142,7 @@ fn a_volume_that_is_gone_is_not_replaced_by_an_empty_one() {
     }
     let lab = TestLab::swarm(&[2]);
     let [h1, h2] = lab.hosts();
-    let create = format!("{CREATE_SERVICE} -l pontoon.stay-with-volumes=true --restart-delay 1s");
+    let create = format!("{CREATE_SERVICE} --restart-delay 1s");
     let database = DATABASE.replace("sleep 4; ", "");
     h1.ok(
         "docker swarm update --task-history-limit 1 && docker node update --availability pause h1",
@@ -191,11 +194,89 @@ fn a_volume_that_is_gone_is_not_replaced_by_an_empty_one() {
     h1.ok("docker service scale -d db=0");
     remove(&h1);
     h1.ok("docker service scale -d db=1");
-    eventually_eq(60, "open".to_owned(), || log(&h1, "data"));
+    eventually_eq(60, "open".to_owned(), || {
+        log(&h1, "data") + &log(&h2, "data")
+    });
+    lab.assert_clean();
+}
 
-    let said = h1.ok(&format!(
-        "{create} --name other --mount dst=/data {database} 2>&1"
+#[lab::test(full)]
+fn an_images_volume_stays_with_its_slot_and_no_prune_takes_a_services_data() {
+    if skip_on_docker("Docker gives each task new volumes") {
+        return;
+    }
+    let lab = TestLab::swarm(&[2]);
+    let [h1, h2] = lab.hosts();
+    h1.ok("docker swarm update --task-history-limit 1");
+    h1.ok("id=$(docker create busybox true) && docker commit -c 'VOLUME /state /tmp' $id store && docker rm $id");
+    let count = r#"sh -c 'echo x >>/state/n; echo x >>/tmp/n; echo x >>/data/n; sleep 1d'"#;
+    h1.ok(&format!(
+        "docker service create -d --name db --restart-delay 0s --stop-signal KILL --constraint node.role==worker --mount src=data,dst=/data store {count}"
     ));
-    assert!(said.contains("new anonymous volumes"), "{said}");
+    let starts = |expected: &str| {
+        eventually_eq(90, expected.to_owned(), || {
+            let line = "docker exec $(docker ps -qf name=db) sh -c 'for d in state tmp data; do wc -l </$d/n; done' | xargs";
+            h2.sh(line).stdout.trim().to_owned()
+        });
+    };
+    starts("1 1 1");
+    h2.ok("docker kill $(docker ps -qf name=db)");
+    starts("2 1 2");
+    h1.ok("docker service update -d --update-order start-first --env-add V=2 db");
+    starts("3 1 3");
+
+    h1.ok("docker service scale -d db=0");
+    eventually_eq(60, String::new(), || h2.ok("docker ps -aq"));
+    h2.ok("docker volume create unused && docker volume prune -af");
+    assert_eq!(h2.ok("docker volume ls -q").lines().count(), 2);
+    h1.stop_daemon().unwrap();
+    h2.ok("docker volume prune -af");
+    h1.start_daemon().unwrap();
+    wait_until(90, "the manager answers", || {
+        h1.sh("docker service scale -d db=1").status == 0
+    });
+    starts("4 1 4");
+
+    h1.ok("docker service rm db");
+    eventually_eq(60, String::new(), || {
+        h2.ok("docker volume prune -af >/dev/null; docker volume ls -q")
+    });
+    lab.assert_clean_except(|line| line.contains("cannot ask the leader which volumes"));
+}
+
+#[lab::test(full)]
+fn a_volume_that_was_left_empty_ties_nothing_and_replicas_share_theirs() {
+    if skip_on_docker("Docker knows nothing of a task's volumes") {
+        return;
+    }
+    let lab = TestLab::swarm(&[2]);
+    let [h1, h2] = lab.hosts();
+    h1.ok("docker node update --availability pause h1");
+    for name in ["empty", "site"] {
+        h1.ok(&format!(
+            "{CREATE_SERVICE} --name {name} --stop-signal KILL --mount src={name},dst=/data busybox sleep 1d"
+        ));
+        wait_for_replicas(60, &h1, name, "1/1");
+    }
+    h2.ok(&format!(
+        "docker exec {} touch /data/photo",
+        task_on(&h2, "site")
+    ));
+    h1.ok("docker node update --availability active h1 && docker service scale -d site=3");
+    wait_for_replicas(60, &h1, "site", "3/3");
+    assert_eq!(h1.ok("docker ps -q"), "");
+    let refusal =
+        h1.sh("docker service update -d --publish-add mode=host,published=8080,target=80 site");
+    assert!(
+        refusal.stderr.contains("have to share a node"),
+        "{}",
+        refusal.stderr
+    );
+
+    h1.ok("docker node update --availability drain h2");
+    eventually_eq(60, "empty".to_owned(), || {
+        h1.ok("docker ps --format '{{.Names}}' | cut -d. -f1")
+    });
+    wait_for_replicas(60, &h1, "site", "0/3");
     lab.assert_clean();
 }

@@ -29,6 +29,7 @@ mod images_of_services;
 mod images_without_registry;
 mod managers;
 mod moved_nodes;
+mod moves;
 mod nic_offload;
 mod node_local_networks;
 mod nodes;

@@ -126,10 +126,6 @@ fn tasks_and_containers_go_where_their_plugins_are() {
         plugin.fake("Plugin.Activate", FakeAnswer::Hang);
     });
     let name = format!("nas{}", std::process::id());
-    h1.ok(&format!(
-        "{} swarm stay-with-volumes on",
-        binary().display()
-    ));
     let mount = format!("--mount src=data,dst=/data,volume-driver={name}");
     create_service(&h1, "db", &mount);
     create_service(&h1, "loud", "--log-driver journal9");
@@ -154,9 +150,14 @@ fn tasks_and_containers_go_where_their_plugins_are() {
     ));
     assert!(h2.dir().join("plugin-volumes/new/f").exists());
 
-    // The task does not wait for its former node, as it would with a local volume.
+    // This plugin keeps its data on the node.
     let first = Plugin::start(&h1, &plugin_dir(&h1), "nas");
     h1.ok("docker node update --availability drain h2");
+    wait_until(TIMEOUT, "the task waits", || {
+        h1.ok("docker service ps --no-trunc db")
+            .contains("waits for its volumes on node h2")
+    });
+    h1.ok(&format!("{} swarm release db", binary().display()));
     wait_for_task(&h1, "db");
     assert!(first.methods().contains(&"VolumeDriver.Mount".to_owned()));
     second.wait_for("VolumeDriver.Unmount", |body| body["Name"] == "data");

@@ -81,7 +81,7 @@ fn a_container_runs_on_a_node_that_has_what_it_needs() {
 
     // Two nodes have data in a volume of that name, and the service's copy counts.
     h1.ok(&format!(
-        "{CREATE_SERVICE} --name db -l pontoon.stay-with-volumes=true --constraint node.hostname==h3 --mount src=data,dst=/data \
+        "{CREATE_SERVICE} --name db --constraint node.hostname==h3 --mount src=data,dst=/data \
          busybox sh -c 'echo rows >/data/rows; sleep 1d'"
     ));
     wait_for_replicas(60, h1, "db", "1/1");
@@ -97,7 +97,7 @@ fn a_container_runs_on_a_node_that_has_what_it_needs() {
     let folder = temporary.path().display();
     h3.ok(&format!("mkdir -p {folder}/photos"));
     h1.ok(&format!(
-        "{CREATE_SERVICE} --name files -l pontoon.stay-with-volumes=true --constraint node.hostname==h3 \
+        "{CREATE_SERVICE} --name files --constraint node.hostname==h3 \
          --mount type=bind,src={folder},dst=/data busybox sleep 1d"
     ));
     wait_for_replicas(60, h1, "files", "1/1");

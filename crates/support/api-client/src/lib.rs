@@ -8,12 +8,12 @@ pub mod tls;
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use engine_types::system::ErrorResponse;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, UPGRADE};
-use hyper::{Request, Response};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -93,6 +93,22 @@ pub async fn follow(host: &str, path: &str) -> Result<impl AsyncBufRead + Unpin 
     Ok(StreamReader::new(body.into_data_stream()))
 }
 
+/// Sends a POST request whose answer reports progress, and returns that answer or the daemon's refusal. It has no time limit.
+pub async fn post_and_follow(host: &str, path: &str) -> Result<impl AsyncBufRead + Unpin + use<>> {
+    let request = Request::post(path)
+        .header(HOST, "docker")
+        .header(CONTENT_LENGTH, "0")
+        .body(String::new())?;
+    let response = begin(connect(host).await?, request).await?;
+    let status = response.status();
+    if !status.is_success() {
+        let body = response.into_body().collect().await?.to_bytes();
+        return Err(refusal(path, status, &body));
+    }
+    let body = response.into_body().map_err(std::io::Error::other);
+    Ok(StreamReader::new(body.into_data_stream()))
+}
+
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
@@ -148,15 +164,19 @@ async fn exchange(
     if matches!(head.status.as_u16(), 101 | 200..=299 | 304) {
         return Ok(Response::from_parts(head, body));
     }
-    let error: ErrorResponse = serde_json::from_slice(&body).unwrap_or_default();
+    Err(refusal(&path.to_string(), head.status, &body))
+}
+
+fn refusal(path: &str, status: StatusCode, body: &[u8]) -> anyhow::Error {
+    let error: ErrorResponse = serde_json::from_slice(body).unwrap_or_default();
     match error.message.as_deref() {
         // Docker's answer for an unknown route; an unknown container is a 404, too.
         Some("page not found") => {
-            bail!("the daemon has no {path}: it is not a pontoon daemon, or an older one")
+            anyhow!("the daemon has no {path}: it is not a pontoon daemon, or an older one")
         }
-        Some(message) if head.status == 404 => Err(NotFound(message.into()).into()),
-        Some(message) => bail!("{message}"),
-        None => bail!("the daemon answered with status {}", head.status.as_u16()),
+        Some(message) if status == 404 => NotFound(message.into()).into(),
+        Some(message) => anyhow!("{message}"),
+        None => anyhow!("the daemon answered with status {}", status.as_u16()),
     }
 }
 

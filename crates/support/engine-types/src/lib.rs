@@ -26,6 +26,7 @@ mod filters;
 mod go;
 pub mod id;
 pub mod image;
+pub mod leaving;
 pub mod network;
 pub mod plugin;
 pub mod policies;

@@ -188,10 +188,26 @@ pub struct VolumeCopy {
     pub node_id: String,
     /// The node is no longer in the swarm.
     pub is_removed: bool,
-    /// `None` for a folder, and if the node does not say.
+    /// `None` if the node does not say.
     pub has_data: Option<bool>,
     /// `SERVICE.SLOT`, or the name of a job or of a global service.
     pub users: Vec<String>,
     /// The services among them that expect the data to be on one node.
     pub expect_one_copy: Vec<String>,
+    /// The services that write to a volume or folder of this name, on whichever node.
+    pub mounted_by: Vec<String>,
+    /// `pontoon swarm move` has left this copy behind.
+    pub is_moved: bool,
+}
+
+/// A line of `POST /pontoon/move`. The last one has an error, or is done.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct MoveProgress {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub status: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub error: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_done: bool,
 }

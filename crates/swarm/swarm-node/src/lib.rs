@@ -18,6 +18,7 @@
 //! | `discovery` | forms a swarm through a key-value store |
 //! | `remote` | a manager's requests to the nodes' engines, the index of what they hold, and moves of new volumes |
 //! | `tasks` | runs the tasks that the managers assign to this node |
+//! | `data` | the volumes and folders of tasks on this node, and both ends of a move |
 //! | `images` | carries images that no registry has from managers to nodes |
 //! | `control_plane` | lets the managers create networks and allocate addresses for this host's containers |
 //! | `encryption` | tells the processes that encrypt packets between nodes (`tunnel`) the swarm's keys and hosts |
@@ -43,6 +44,7 @@ mod api;
 mod config;
 mod control_plane;
 mod convert;
+mod data;
 pub mod discovery;
 mod encryption;
 mod errors;
@@ -70,4 +72,3 @@ pub use plugins::Plugins;
 pub use raft_store::External as ExternalStore;
 pub use swarm::anywhere::{Phase, Switch};
 pub use swarm::engine_stream::{Asker, Connections};
-pub use swarm::homes::is_without_data;

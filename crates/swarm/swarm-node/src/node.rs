@@ -16,6 +16,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::addresses::{Addresses, Followed};
 use crate::anywhere::{Anywhere, Paths};
 use crate::config::Config;
+use crate::data::Ledger;
 use crate::encryption::StatusRequest;
 use crate::errors;
 use crate::state_file;
@@ -54,6 +55,7 @@ impl Cluster {
 pub struct LocalNode {
     pub config: Config,
     pub engine: engine::Engine,
+    pub ledger: Ledger,
     pub networks: cnm::Controller,
     pub anywhere: Arc<Anywhere>,
     /// Held during init, join, leave and shutdown: only one runs at a time.
@@ -123,6 +125,7 @@ impl LocalNode {
         anywhere: Arc<Anywhere>,
     ) -> Self {
         Self {
+            ledger: Ledger::beside(&config.dir),
             config,
             engine,
             networks,

@@ -90,6 +90,7 @@ mod tests {
                 session_id: "s".into(),
                 updates: vec![pb::update_task_status_request::TaskStatusUpdate {
                     task_id: "t".into(),
+                    data: Vec::new(),
                     status: Some(pb::TaskStatus {
                         state: pb::TaskState::Running.into(),
                         runtime_status: Some(pb::task_status::RuntimeStatus::Container(

@@ -17,6 +17,12 @@ pub struct Pass<'a> {
 }
 
 impl Pass<'_> {
+    /// Runs `f` in a transaction that is not the reconciler's.
+    pub fn once<T>(tx: &mut Tx, now: SystemTime, f: impl FnOnce(&mut Pass) -> T) -> T {
+        let new_id = &mut crate::id::new_id;
+        f(&mut Pass { tx, now, new_id })
+    }
+
     /// The state including everything that this pass has written so far.
     pub fn state(&self) -> &State {
         self.tx.state()

@@ -187,7 +187,9 @@ impl Engine {
             donors?;
             mount_points::check_new_binds(&record.host_config, &inner.volumes.used, |source| {
                 let mut others = inner.containers.all().into_iter();
-                others.any(|other| other.with(|record| record.has_run_with_folder(source)))
+                others.any(|other| {
+                    other.with(|old| old.precedes(&record) && old.has_run_with_folder(source))
+                })
             })?;
             record.mounts = inner
                 .volumes

@@ -161,7 +161,7 @@ impl Engine {
             let record = container.record();
             let labels = record.config.labels.clone().unwrap_or_default();
             let wanted = !record.state.running
-                && !record.state.restarting
+                && !container.awaits_restart()
                 && until.is_none_or(|limit| record.created.timestamp() < limit)
                 && filters.selects_labels(&labels);
             if !wanted {

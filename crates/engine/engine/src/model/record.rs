@@ -205,6 +205,16 @@ impl Record {
         exposed.flat_map(PortSet::names).collect()
     }
 
+    /// Whether both belong to the same service of a Compose project.
+    pub fn precedes(&self, new: &Self) -> bool {
+        ["com.docker.compose.project", "com.docker.compose.service"]
+            .iter()
+            .all(|key| {
+                let value = |record: &Self| record.config.labels.as_ref()?.get(*key).cloned();
+                value(self).is_some() && value(self) == value(new)
+            })
+    }
+
     /// Whether the container has run with a bind of this folder, of the kind that creates a missing source.
     pub fn has_run_with_folder(&self, source: &str) -> bool {
         let binds = |mount: &ContainerMount| mount.is_recreated && mount.point.source == source;

@@ -286,7 +286,10 @@ pub(crate) fn create_bind_sources(
     mark_bind_folders(mounts, &record.host_config, |_| true);
     for mount in mounts.iter().filter(|m| m.point.r#type == "bind") {
         let source = Path::new(&mount.point.source);
-        used.use_path(source)?;
+        // Such a container may be the one that mounts the file system there.
+        if !mount.point.propagation.ends_with("shared") {
+            used.use_path(source)?;
+        }
         if mount.is_recreated && !source.exists() {
             if !record.state.started_at.is_zero() {
                 check_used_folder(source)?;
@@ -299,7 +302,7 @@ pub(crate) fn create_bind_sources(
     Ok(())
 }
 
-/// Checks the sources of a new container's binds before any is created. `was_used` tells whether another container has run with one.
+/// Checks the sources of a new container's binds before any is created. `was_used` tells whether its predecessor has run with one.
 pub(crate) fn check_new_binds(
     host: &HostConfig,
     used: &UsedStorage,
@@ -307,7 +310,9 @@ pub(crate) fn check_new_binds(
 ) -> Result<()> {
     for source in bind_sources(host).map(bind_source) {
         let path = Path::new(&source);
-        used.check_disk(path)?;
+        if !path.exists() {
+            used.check_disk(path)?;
+        }
         if !path.exists() && was_used(&source) {
             check_used_folder(path)?;
         }

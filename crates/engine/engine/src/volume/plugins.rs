@@ -2,14 +2,14 @@
 //!
 //! These functions wait for plugins, so they are for threads that may block.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use engine_types::volume::Volume;
 use engine_types::{Error, ErrorKind, Result, Time};
 use futures_util::future::join_all;
 use plugin_client::{PluginVolume, VolumeDriver};
 
-use super::store::Volumes;
+use super::store::{LOCAL, Volumes};
 use crate::error::wait;
 
 impl Volumes {
@@ -51,7 +51,15 @@ impl Volumes {
         });
         let mut lacking = Vec::new();
         let mut doubt = None;
-        for (plugin, answer) in wait(join_all(asked)) {
+        let mut answers = wait(join_all(asked));
+        // A plugin that has yet to start after a boot is known only by the volumes that were used here.
+        for plugin in BTreeSet::from_iter(self.drivers()?.into_values()) {
+            let plugin = self.full_name(&plugin);
+            if plugin != LOCAL && answers.iter().all(|(asked, _)| *asked != plugin) {
+                answers.push((plugin, Err(Error::unavailable("it is not running"))));
+            }
+        }
+        for (plugin, answer) in answers {
             match answer {
                 Ok(true) => return Ok(Some(plugin)),
                 Ok(false) => lacking.push(plugin),

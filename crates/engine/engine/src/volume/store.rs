@@ -29,7 +29,7 @@ use crate::files::directory::set_mode;
 use crate::names;
 
 /// Label of volumes without a name from the user.
-pub(crate) const ANONYMOUS: &str = "com.docker.volume.anonymous";
+pub const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
 /// Longer than a plugin may take to create a volume.
 const NAME_WAIT: std::time::Duration = std::time::Duration::from_secs(180);
@@ -398,6 +398,22 @@ impl Volumes {
         }
         self.forget_listed(name);
         self.event("destroy", name, &driver);
+        Ok(())
+    }
+
+    pub fn rename(&self, name: &str, new: &str) -> Result<()> {
+        check(new)?;
+        let what = format!("rename volume {name}");
+        // Only an empty folder would be replaced, and a volume's has its data in it.
+        disk::rename(
+            &self.dir.join(name),
+            &self.dir.join(new),
+            disk::Survives::PowerCut,
+        )
+        .doing(what)?;
+        self.used.forget_volume(name)?;
+        self.event("destroy", name, LOCAL);
+        self.event("create", new, LOCAL);
         Ok(())
     }
 

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use disk::{Mount, Survives};
 use engine_types::{Error, Result};
 use parking_lot::Mutex;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Doing;
@@ -51,14 +52,35 @@ impl UsedStorage {
 
     /// Fails if `path` has been on a file system that is not mounted.
     pub fn check_disk(&self, path: &Path) -> Result<()> {
+        if !self.has_disks() {
+            return Ok(());
+        }
         let real = disk::resolve(path);
         self.check_above(&real, &mount_of(&real)?)
     }
 
     /// Checks the disk of a path that a container is about to use, and remembers it.
     pub fn use_path(&self, path: &Path) -> Result<()> {
+        check_complete(path)?;
+        if self.is_beside_data_root(path) {
+            return Ok(());
+        }
         let real = disk::resolve(path);
         self.use_on(&real, &mount_of(&real)?)
+    }
+
+    fn has_disks(&self) -> bool {
+        self.data_root.join("used/disks").exists()
+    }
+
+    /// Whether there is nothing to check or to remember about a path. Reading the mounts of a host with many containers takes long.
+    fn is_beside_data_root(&self, path: &Path) -> bool {
+        let mount_id = |path: &Path| {
+            let found = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;
+            (found.stx_mask & StatxFlags::MNT_ID.bits() != 0).then_some(found.stx_mnt_id)
+        };
+        let own = mount_id(path);
+        own.is_some() && own == mount_id(&self.data_root) && !self.has_disks()
     }
 
     fn use_on(&self, real: &Path, mount: &Mount) -> Result<()> {
@@ -101,13 +123,17 @@ impl UsedStorage {
 
     /// Checks the folder of a local volume that a container is about to use, and remembers it.
     pub fn use_volume(&self, name: &str, folder: &Path, is_named: bool) -> Result<()> {
-        let real = disk::resolve(folder);
-        let mount = mount_of(&real)?;
-        self.use_on(&real, &mount)?;
-        if !real.exists() {
-            return Err(missing_folder(&real));
+        check_complete(folder)?;
+        let mut is_lasting = true;
+        if !self.is_beside_data_root(folder) {
+            let real = disk::resolve(folder);
+            let mount = mount_of(&real)?;
+            self.use_on(&real, &mount)?;
+            if !real.exists() {
+                return Err(missing_folder(&real));
+            }
+            is_lasting = !is_temporary_type(&mount) || self.has_data_root(&mount);
         }
-        let is_lasting = !is_temporary_type(&mount) || self.has_data_root(&mount);
         if is_named
             && is_lasting
             && let Some(record) = self.volume_record(name)
@@ -187,6 +213,17 @@ impl UsedStorage {
         let used = load(&record)?;
         Ok(used.map(|used| (record, used)))
     }
+}
+
+fn check_complete(folder: &Path) -> Result<()> {
+    if !tree_copy::is_incomplete(folder) {
+        return Ok(());
+    }
+    Err(Error::conflict(format!(
+        "{} is a part of a move that has not finished: repeat the move or, to use it as it is, remove {} in it",
+        folder.display(),
+        tree_copy::MARKER
+    )))
 }
 
 /// Fails if a folder that a container has used is missing, unless it was in a place for temporary files.

@@ -67,9 +67,15 @@ fn a_named_volume_outlives_its_containers() {
         }
         engine.remove(&reader, false, true).await.unwrap();
         // Named volumes are pruned only with the filter `all`.
-        let pruned = engine.volume_prune(&Filters::default()).await.unwrap();
+        let pruned = engine
+            .volume_prune(&Filters::default(), Default::default())
+            .await
+            .unwrap();
         assert!(pruned.volumes_deleted.is_empty());
-        let pruned = engine.volume_prune(&filter("all", "true")).await.unwrap();
+        let pruned = engine
+            .volume_prune(&filter("all", "true"), Default::default())
+            .await
+            .unwrap();
         assert_eq!(pruned.volumes_deleted, ["data"]);
         assert_eq!(pruned.space_reclaimed, 5);
         let error = engine.volume("data").await.unwrap_err();
@@ -100,7 +106,10 @@ fn an_anonymous_volume_is_removed_with_its_last_container() {
         engine.remove(&owner, false, true).await.unwrap();
         assert!(engine.volume(&all[0].name).await.is_ok(), "borrowed");
         engine.remove(&borrower, false, true).await.unwrap();
-        let pruned = engine.volume_prune(&Filters::default()).await.unwrap();
+        let pruned = engine
+            .volume_prune(&Filters::default(), Default::default())
+            .await
+            .unwrap();
         assert_eq!(pruned.volumes_deleted, [all[0].name.clone()]);
     });
 }

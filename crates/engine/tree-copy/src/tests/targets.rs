@@ -1,7 +1,7 @@
 use std::io::ErrorKind;
 
 use super::*;
-use crate::{clear, is_incomplete, is_vacant};
+use crate::{is_incomplete, is_vacant};
 
 #[test]
 fn only_a_vacant_target_is_taken() {
@@ -25,8 +25,7 @@ fn only_a_vacant_target_is_taken() {
                 ErrorKind::AlreadyExists
             );
             assert_eq!(snapshot(&fixture.source), before);
-            clear(&target).unwrap();
-            assert!(!is_incomplete(&target));
+            continue;
         }
         let receiver = Receiver::open(&target).unwrap();
         assert!(is_incomplete(&target));
@@ -35,7 +34,7 @@ fn only_a_vacant_target_is_taken() {
             Receiver::open(&target).err().unwrap().kind(),
             ErrorKind::ResourceBusy
         );
-        assert_eq!(clear(&target).unwrap_err().kind(), ErrorKind::ResourceBusy);
+
         drop(receiver);
         assert!(!is_incomplete(&target));
         assert_eq!(target.exists(), !script.is_empty());

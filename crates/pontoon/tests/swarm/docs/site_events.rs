@@ -200,6 +200,11 @@ impl Site {
                  busybox test -s /data/PG_VERSION && docker service rm job",
             ),
             (
+                "the database moves to the other worker and back",
+                "from=$(docker service ps -f desired-state=running --format '{{.Node}}' site_db) && \
+                 bin/pontoon swarm move site_db --to h$((5 - ${from#h})) && bin/pontoon swarm move site_db --to $from",
+            ),
+            (
                 "the certificate is rotated",
                 "cat site.crt site.key | docker secret create site2.pem - && \
                  sed -i 's/site.pem: {external: true/&, name: site2.pem/' site.yaml && DEPLOY",
@@ -216,6 +221,16 @@ impl Site {
         ] {
             self.survive(name, |site| site.ok(&line.replace("DEPLOY", DEPLOY)));
         }
+        self.survive(
+            "all nodes are pruned while the database is scaled to 0",
+            |site| {
+                site.ok("docker service scale site_postgres=0");
+                for host in &site.hosts {
+                    host.ok("docker container prune -f && docker volume prune -af");
+                }
+                site.ok("docker service scale -d site_postgres=1");
+            },
+        );
     }
 
     fn mishaps(&mut self, role: &str, host: &Host) {

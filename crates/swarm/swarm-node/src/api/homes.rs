@@ -1,17 +1,20 @@
-//! `pontoon swarm stay-with-volumes`, `volumes` and `release`.
+//! `pontoon swarm volumes` and `release`, and the search for a service's data when it is deployed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use engine_types::pontoon::VolumeCopy;
 use engine_types::{Error, Result};
 use raft_store::State;
-use swarm::homes;
-use swarm::records::{self, Entries};
+use serde::de::DeserializeOwned;
+use swarm::homes::{self, Finding, NodeFindings, Place};
+use swarm::records::Entries;
 use swarm_wire::pb;
+use swarm_wire::pb::node_status::State as NodeState;
 
-use super::lookup::find;
+use super::lookup::{Named as _, find};
+use crate::data::ImageVolume;
 use crate::errors;
 use crate::node::Cluster;
 use crate::tasks::Question;
@@ -22,23 +25,6 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 const ATTEMPTS: usize = 5;
 
 impl Cluster {
-    pub async fn stays_with_volumes(&self) -> Result<bool> {
-        Ok(homes::stays_by_default(&self.view().await?))
-    }
-
-    pub async fn set_stay_with_volumes(&self, is_on: bool) -> Result<()> {
-        let view = self.view().await?;
-        let mut defaults = records::read(&view, homes::DEFAULTS)
-            .cloned()
-            .unwrap_or_default();
-        defaults.insert(homes::LABEL.into(), is_on.to_string());
-        self.write_record(&view, homes::DEFAULTS, defaults).await
-    }
-
-    pub fn services_at_risk(&self) -> Result<Vec<String>> {
-        Ok(homes::services_at_risk(&self.manager()?.view()))
-    }
-
     /// Lets the waiting tasks of `SERVICE` or `SERVICE.SLOT` start on the node `to`, or else on any.
     pub async fn release(&self, reference: &str, to: Option<&str>) -> Result<()> {
         let (service, slot) = reference.split_once('.').unzip();
@@ -46,92 +32,64 @@ impl Cluster {
         self.change_records(|view| {
             let service = find(&view.services, service.unwrap_or(reference))?;
             let to = to.map(|node| find(&view.nodes, node)).transpose()?;
+            if to.is_none() && !has_waited.load(Ordering::Relaxed) {
+                homes::check_release(view, &service).map_err(Error::conflict)?;
+            }
             let changes = homes::release(view, &service, slot, to.as_ref().map(|node| &*node.id));
             let changes = changes.map_err(Error::system)?;
             // The first of several writes may have been enough.
             let is_repeated = has_waited.fetch_or(changes.is_some(), Ordering::Relaxed);
             changes.or(is_repeated.then(Vec::new)).ok_or_else(|| {
                 Error::conflict(format!(
-                    "{reference} does not wait for a node: to move a task that runs, first drain its node or change its constraints"
+                    "{reference} does not wait for a node: `pontoon swarm move` moves a task that runs with its data"
                 ))
             })
         })
         .await
     }
 
-    /// Records the nodes that have a service's volumes, if no task has used them or they were moved by hand. Returns the service's warnings.
+    /// Records the nodes that have a service's data, if no task uses it. Returns the service's warnings, or refuses it.
     pub(super) async fn look_for_volumes(&self, spec: &pb::ServiceSpec) -> Result<Vec<String>> {
-        let view = self.manager()?.view();
-        let mut warnings = homes::warnings(&view, spec);
-        let sought = homes::sought_volumes(&view, spec);
-        if sought.is_empty() {
-            return Ok(warnings);
-        }
-        let answers = self
-            .ask_for_volumes(&view, Some(sought.keys().cloned().collect()))
-            .await?;
-        for (name, recorded) in &sought {
-            let lacks =
-                |node: &String| answers.get(node).is_some_and(|has| !has.contains_key(name));
-            if !recorded.iter().all(lacks) {
-                continue;
+        let mut view = self.manager()?.view();
+        let mut warnings = Vec::new();
+        let sought = homes::sought_places(&view, spec);
+        if !sought.is_empty() {
+            let question = Question::Places {
+                places: sought.keys().cloned().collect(),
+                wants_digests: view.nodes.len() > 1,
+            };
+            let findings = self.ask_ready_nodes(&view, &question).await?;
+            let adopt = |view: &State| homes::adopt(view, spec, &findings).map_err(Error::system);
+            let (changes, losses) = adopt(&view)?;
+            warnings.extend(losses);
+            if !changes.is_empty() {
+                self.change_records(|view| Ok(adopt(view)?.0)).await?;
+                view = self.view().await?;
             }
-            let filled = answers
-                .iter()
-                .filter(|(_, has)| has.get(name) == Some(&true));
-            let found = Vec::from_iter(filled.map(|(node, _)| node));
-            for node in recorded {
-                let mut warning = format!(
-                    "volume {name} is gone from node {}",
-                    homes::node_name(&view, node)
-                );
-                for other in found.iter().take(5) {
-                    warning += &format!(
-                        "; node {} has one with data",
-                        homes::node_name(&view, other)
-                    );
-                }
-                warnings.push(warning);
-            }
-            self.change_records(|view| {
-                homes::adopt(view, name, &found, recorded).map_err(Error::system)
-            })
-            .await?;
+            warnings.extend(homes::unasked_nodes(&view, spec, &findings));
         }
-        if !sought.values().any(Vec::is_empty) {
-            return Ok(warnings);
-        }
-        let silent = view
-            .nodes
-            .values()
-            .filter(|node| !answers.contains_key(&node.id));
-        let silent = Vec::from_iter(silent.take(5).map(|node| homes::node_name(&view, &node.id)));
-        if !silent.is_empty() {
-            warnings.push(format!(
-                "cannot ask {} for the service's volumes: if its data is there, give it a constraint for that node",
-                silent.join(", ")
-            ));
-        }
+        homes::check_replicas(&view, spec).map_err(Error::invalid)?;
+        warnings.extend(homes::warnings(&view, spec));
         Ok(warnings)
     }
 
-    /// Returns the local volumes of each node that answers, and whether they have data.
-    async fn ask_for_volumes(
+    /// Returns the answers that come in time.
+    async fn ask_ready_nodes<T: DeserializeOwned>(
         &self,
         view: &State,
-        names: Option<Vec<String>>,
-    ) -> Result<BTreeMap<String, BTreeMap<String, bool>>> {
-        let is_ready = |status: &pb::NodeStatus| status.state() == pb::node_status::State::Ready;
+        question: &Question,
+    ) -> Result<BTreeMap<String, T>> {
+        // A new leader has yet to hear from the unknown ones.
+        let is_up = |status: &pb::NodeStatus| {
+            matches!(status.state(), NodeState::Ready | NodeState::Unknown)
+        };
         let nodes = view
             .nodes
             .values()
-            .filter(|node| node.status.as_ref().is_some_and(is_ready));
+            .filter(|node| node.status.as_ref().is_some_and(is_up));
         let nodes = nodes.map(|node| node.id.clone()).collect();
-        let answers = self
-            .ask(nodes, &Question::Volumes { names }, NODE_TIMEOUT)
-            .await?;
+        let answers = self.ask(nodes, question, NODE_TIMEOUT).await?.into_iter();
         Ok(answers
-            .into_iter()
             .filter_map(|(node, answer)| Some((node, answer.ok()?)))
             .collect())
     }
@@ -139,35 +97,58 @@ impl Cluster {
     /// Lists what the nodes say that they have, and what is recorded of those that say nothing.
     pub async fn volume_copies(&self) -> Result<Vec<VolumeCopy>> {
         let view = self.manager()?.view();
-        let answers = self.ask_for_volumes(&view, None).await?;
-        let mut all = homes::volumes(&view).map_err(Error::system)?;
-        for (node, volumes) in &answers {
-            for name in volumes.keys() {
-                all.entry((name.clone(), node.clone())).or_default();
-            }
+        let used = homes::volumes(&view, []).into_iter();
+        let used = used.filter(|(_, holding)| !holding.is_of_image);
+        let places = BTreeSet::from_iter(used.map(|((place, _), _)| place));
+        let about_places = Question::Places {
+            places: places.into_iter().collect(),
+            wants_digests: false,
+        };
+        let (listed, findings, unnamed) = tokio::try_join!(
+            self.ask_ready_nodes::<BTreeMap<Place, bool>>(
+                &view,
+                &Question::Volumes { names: None }
+            ),
+            self.ask_ready_nodes::<NodeFindings>(&view, &about_places),
+            self.ask_ready_nodes::<Vec<(ImageVolume, bool)>>(&view, &Question::AllImageVolumes),
+        )?;
+        let mut found = Vec::new();
+        for (node, volumes) in &listed {
+            found.extend(volumes.keys().map(|place| (place.clone(), node.clone())));
         }
         let mut copies = Vec::new();
-        for ((name, node), holding) in all {
-            let answer = answers.get(&node).filter(|_| !name.starts_with('/'));
-            let has_data = answer.and_then(|volumes| volumes.get(&name).copied());
-            let is_gone = answer.is_some() && has_data.is_none();
-            if !is_gone || !holding.users.is_empty() {
-                copies.push(VolumeCopy {
-                    name,
-                    node: homes::node_name(&view, &node).to_owned(),
-                    is_removed: !view.nodes.contains_key(&node),
-                    node_id: node,
-                    has_data: has_data.or(is_gone.then_some(false)),
-                    users: holding.users.into_iter().collect(),
-                    expect_one_copy: holding.expect_one_copy.into_iter().collect(),
-                });
+        for ((place, node), holding) in homes::volumes(&view, found) {
+            if holding.is_of_image && unnamed.contains_key(&node) {
+                continue;
             }
+            let finding = findings.get(&node).and_then(|own| own.get(&place));
+            let has_data = match finding {
+                Some(Finding::Share) => continue,
+                Some(Finding::Missing) if holding.users.is_empty() => continue,
+                Some(Finding::Empty) if holding.users.is_empty() && place.is_folder() => continue,
+                Some(Finding::Missing | Finding::Empty) => Some(false),
+                Some(Finding::Data { .. }) => Some(true),
+                Some(Finding::Hidden) => None,
+                None => listed.get(&node).and_then(|own| own.get(&place).copied()),
+            };
+            copies.push(VolumeCopy {
+                name: place.to_string(),
+                node: homes::node_name(&view, &node).to_owned(),
+                is_removed: !view.nodes.contains_key(&node),
+                node_id: node,
+                has_data,
+                users: holding.users.into_iter().collect(),
+                expect_one_copy: holding.expect_one_copy.into_iter().collect(),
+                mounted_by: holding.mounted_by.into_iter().collect(),
+                is_moved: holding.is_moved,
+            });
         }
+        copies.extend(image_volume_copies(&view, &unnamed));
         copies.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
         Ok(copies)
     }
 
-    async fn change_records(
+    pub(super) async fn change_records(
         &self,
         change: impl Fn(&State) -> Result<Vec<homes::Change>>,
     ) -> Result<()> {
@@ -197,4 +178,46 @@ impl Cluster {
         let written = self.control()?.write_record(view, name, entries).await;
         written.map_err(errors::from_status)
     }
+}
+
+/// Lists the volumes that the nodes keep for an image's `VOLUME`. Each comes with whether it has data.
+fn image_volume_copies(
+    view: &State,
+    by_node: &BTreeMap<String, Vec<(ImageVolume, bool)>>,
+) -> Vec<VolumeCopy> {
+    let mut copies = Vec::new();
+    for (node, volumes) in by_node {
+        for (volume, has_data) in volumes {
+            let service = view
+                .services
+                .get(&volume.service_id)
+                .map(|service| service.name().into_owned());
+            let is_current = !volume.target.is_empty()
+                && homes::node_of_slot(view, &volume.service_id, &volume.slot) == Some(node);
+            let user = |service: &String| match volume.slot.parse::<u64>() {
+                Ok(slot) => format!("{service}.{slot}"),
+                Err(_) => service.clone(),
+            };
+            let mut users = Vec::new();
+            if is_current {
+                users.extend(service.as_ref().map(user));
+            }
+            copies.push(VolumeCopy {
+                name: volume.name.clone(),
+                node: homes::node_name(view, node).to_owned(),
+                node_id: node.clone(),
+                has_data: Some(*has_data),
+                users,
+                mounted_by: service.into_iter().collect(),
+                ..VolumeCopy::default()
+            });
+        }
+    }
+    // Only a move gives two nodes a volume with the same random name.
+    let used = copies.iter().filter(|copy| !copy.users.is_empty());
+    let used = BTreeSet::from_iter(used.map(|copy| copy.name.clone()));
+    for copy in &mut copies {
+        copy.is_moved = copy.users.is_empty() && used.contains(&copy.name);
+    }
+    copies
 }

@@ -44,6 +44,31 @@ impl Cluster {
         Ok(answers.await.into_iter().flatten().collect())
     }
 
+    /// Returns one node's answer, or an error that names the node.
+    pub(super) async fn ask_one<T: DeserializeOwned>(
+        &self,
+        node_id: &str,
+        question: &Question,
+        time: Duration,
+    ) -> Result<T> {
+        let view = self.manager()?.view();
+        let name = swarm::homes::node_name(&view, node_id);
+        let mut answers = self.ask(vec![node_id.to_owned()], question, time).await?;
+        match answers.remove(node_id) {
+            Some(answer) => answer.map_err(|text| Error::conflict(format!("node {name}: {text}"))),
+            None => {
+                let engines = self.engines()?.into_iter();
+                let problem = engines
+                    .filter(|node| node.id == node_id)
+                    .find_map(|node| node.problem);
+                let silence = || {
+                    format!("node {name} does not answer, was removed, or runs an older release")
+                };
+                Err(Error::unavailable(problem.unwrap_or_else(silence)))
+            }
+        }
+    }
+
     /// Like [`Self::ask`], but also reaches the nodes that have no engine stream to this manager.
     pub(super) async fn ask_readiness(
         &self,

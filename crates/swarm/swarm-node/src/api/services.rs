@@ -139,10 +139,12 @@ impl Cluster {
         let container = spec.task_template.container_spec.iter();
         let mut labels: policy::Labels =
             container.flat_map(|c| c.labels.clone()).flatten().collect();
-        if labels.contains_key(homes::LABEL) {
+        if let Some(label) = [homes::LABEL, homes::WRITERS]
+            .iter()
+            .find(|label| labels.contains_key(**label))
+        {
             return Err(Error::invalid(format!(
-                "{} is a label of the service, not of its containers: in a stack, put it under deploy.labels",
-                homes::LABEL
+                "{label} is a label of the service, not of its containers: in a stack, put it under deploy.labels"
             )));
         }
         labels.extend(spec.annotations.labels.clone().unwrap_or_default());
@@ -152,6 +154,14 @@ impl Cluster {
             return Err(Error::invalid(format!(
                 "label {} must be true or false, not {value:?}",
                 homes::LABEL
+            )));
+        }
+        if let Some(value) = labels.get(homes::WRITERS)
+            && !["one", "many"].contains(&value.as_str())
+        {
+            return Err(Error::invalid(format!(
+                "label {} must be one or many, not {value:?}",
+                homes::WRITERS
             )));
         }
         policy::Policy::of_labels(&labels)?;

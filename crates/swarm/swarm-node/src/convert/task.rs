@@ -11,10 +11,12 @@ use super::service::{ports_json, task_spec_json};
 
 pub fn task_json(task: &pb::Task) -> swarm::Task {
     let status = task.status.clone().unwrap_or_default();
+    let mut annotations = annotations_json(task.annotations.as_ref());
+    ::swarm::labels::hide(annotations.labels.get_or_insert_default());
     swarm::Task {
         id: task.id.clone(),
         meta: meta_json(task.meta.as_ref()),
-        annotations: annotations_json(task.annotations.as_ref()),
+        annotations,
         spec: task_spec_json(task.spec.as_ref()),
         service_id: task.service_id.clone(),
         slot: i64::try_from(task.slot).unwrap_or(i64::MAX),

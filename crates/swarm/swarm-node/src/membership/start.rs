@@ -201,6 +201,7 @@ impl LocalNode {
         let (forget, forgotten) = tokio::sync::mpsc::unbounded_channel();
         let context = Arc::new(NodeContext::new(
             self.engine.clone(),
+            self.ledger.clone(),
             identity.clone(),
             self.networks.clone(),
             self.anywhere.clone(),

@@ -8,13 +8,12 @@ use cnm::NetworkHold;
 use engine_types::container::{InspectResponse, State};
 use engine_types::{Error, ErrorKind, Result};
 use swarm::agent::{Dependencies, TaskController, TaskError};
-use swarm::homes::expected_volumes;
-use swarm::template::Context as Templates;
 use swarm_wire::pb;
 use swarm_wire::pb::endpoint_spec::ResolutionMode;
 
 use super::container_request as request;
-use super::context::{NodeContext, platform};
+use super::context::NodeContext;
+use super::data::TaskData;
 use super::drain::Draining;
 use super::image::PinnedImage;
 use super::secret_files::SecretFiles;
@@ -26,6 +25,7 @@ pub struct ContainerTask {
     context: Arc<NodeContext>,
     secrets: SecretFiles,
     image: PinnedImage,
+    data: TaskData,
     /// The container's name.
     name: String,
     /// Locked while the engine starts the container.
@@ -43,6 +43,7 @@ impl ContainerTask {
         let secrets = context.exec_root.join("swarm").join(&task.id);
         Self {
             name: swarm::task_name(&task),
+            data: TaskData::new(task.clone(), context.clone()),
             task,
             dependencies,
             context,
@@ -56,22 +57,24 @@ impl ContainerTask {
     /// Creates the container from the `pinned` image, or else pulls one.
     async fn create(&self, pinned: Option<&str>) -> Result<()> {
         self.create_networks().await?;
-        let node = pb::NodeDescription {
-            hostname: cnm::host_name(),
-            platform: Some(platform()),
-            ..Default::default()
-        };
-        let templates = Templates::new(&self.task, &node);
+        let templates = request::templates(&self.task);
         let spec = request::container_spec(&self.task)?;
         let secrets = self.secrets.write(spec, &templates, &self.dependencies)?;
         let spec = templates.container(spec).map_err(Error::invalid)?;
-        let request = request::create_request(&self.task, &spec)?;
+        let mut request = request::create_request(&self.task, &spec)?;
         let auth = spec.pull_options.as_ref();
         let auth = auth.map_or("", |options| &options.registry_auth);
         if pinned.is_none() {
             self.context.engine.pull_for_task(&spec.image, auth).await?;
         }
         let image = pinned.unwrap_or(&spec.image);
+        if let Some(host) = &mut request.host_config {
+            let mut mounts = host.mounts.clone().unwrap_or_default();
+            self.data.reuse_image_volumes(image, &mut mounts).await?;
+            if !mounts.is_empty() {
+                host.mounts = Some(mounts);
+            }
+        }
         self.context
             .engine
             .create_managed(
@@ -82,23 +85,6 @@ impl ContainerTask {
                 &secrets,
             )
             .await?;
-        Ok(())
-    }
-
-    /// Refuses to replace a volume that has had the service's data by an empty one.
-    async fn check_volumes(&self) -> Result<(), TaskError> {
-        for name in expected_volumes(&self.task) {
-            let Err(error) = self.context.engine.volume(name).await else {
-                continue;
-            };
-            return Err(TaskError::Temporary(match error.kind {
-                ErrorKind::NotFound => format!(
-                    "volume {name} is gone from this node: mount its disk or restore it there; \
-                     after `docker volume create {name}` there, the task starts without its data"
-                ),
-                _ => error.to_string(),
-            }));
-        }
         Ok(())
     }
 
@@ -211,16 +197,24 @@ impl ContainerTask {
 #[async_trait]
 impl TaskController for ContainerTask {
     async fn prepare(&mut self) -> Result<(), TaskError> {
-        if self.context.engine.resolve(&self.name).is_ok() {
-            return Ok(());
+        if self.context.engine.resolve(&self.name).is_err() {
+            // The task ran under another engine before, or its container was removed while the daemon was down.
+            if self.has_run() {
+                return Err(removed());
+            }
+            self.data.check().await?;
+            let pinned = self.image.get(&self.task, &self.context.images).await?;
+            self.create(pinned.as_deref()).await.map_err(fatal)?;
         }
-        // The task ran under another engine before, or its container was removed while the daemon was down.
-        if self.has_run() {
-            return Err(removed());
+        let container = self.inspect().await.map_err(fatal)?;
+        match self.data.keep_image_volumes(&container).await {
+            // A full disk must not keep the agent from watching a container that runs.
+            Err(error) if self.has_run() => {
+                tracing::warn!(task = self.task.id, %error, "failed to record a task's unnamed volumes");
+                Ok(())
+            }
+            kept => kept.map_err(temporary),
         }
-        self.check_volumes().await?;
-        let pinned = self.image.get(&self.task, &self.context.images).await?;
-        self.create(pinned.as_deref()).await.map_err(fatal)
     }
 
     async fn start(&mut self) -> Result<(), TaskError> {
@@ -228,8 +222,10 @@ impl TaskController for ContainerTask {
         let state = self.state().await.map_err(fatal)?;
         if state.running {
             self.create_networks().await.map_err(fatal)?;
+            self.data.note_run().await;
         } else if state.status == "created" && !self.has_run() {
             self.start_container().await.map_err(fatal)?;
+            self.data.note_run().await;
         }
         self.started_at = self.wait_until_healthy().await?;
         let id = self.context.engine.resolve(&self.name).map_err(fatal)?;
@@ -283,9 +279,15 @@ impl TaskController for ContainerTask {
     }
 
     async fn remove(&mut self) -> Result<(), TaskError> {
-        match self.context.engine.remove(&self.name, true, true).await {
+        let container = self.inspect().await;
+        match self.context.engine.remove(&self.name, true, false).await {
             Err(e) if e.kind != ErrorKind::NotFound => return Err(temporary(e)),
             _ => {}
+        }
+        if let Ok(container) = container
+            && let Err(error) = self.data.remove_unnamed_volumes(&container).await
+        {
+            tracing::warn!(task = self.task.id, %error, "failed to remove a task's unnamed volumes");
         }
         self.secrets.remove();
         self.context
@@ -306,6 +308,13 @@ impl TaskController for ContainerTask {
             pid: i32::try_from(state.pid).unwrap_or(0),
             exit_code: i32::try_from(state.exit_code).unwrap_or(-1),
         })
+    }
+
+    async fn data(&mut self, has_ended: bool) -> Vec<pb::DataReport> {
+        match self.inspect().await {
+            Ok(container) => self.data.report(&container, has_ended).await,
+            Err(_) => Vec::new(),
+        }
     }
 
     /// Reports the ports published in host mode, with the host port that was bound.

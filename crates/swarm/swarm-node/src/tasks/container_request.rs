@@ -13,8 +13,10 @@ use engine_types::swarm::PortConfig;
 use engine_types::{Empty, Error, Result};
 use ipnet::IpNet;
 use peers::{ServiceBinding, ServicePort};
+use swarm::template::Context as Templates;
 use swarm_wire::pb;
 
+use super::context::platform;
 use crate::convert;
 use crate::labels::balance::balance;
 use crate::labels::publish::publish_options;
@@ -26,6 +28,22 @@ pub fn container_spec(task: &pb::Task) -> Result<&pb::ContainerSpec> {
             "unsupported task: this engine runs containers and network attachments only",
         )),
     }
+}
+
+/// Returns the values for the task's templates on this node.
+pub fn templates(task: &pb::Task) -> Templates {
+    let node = pb::NodeDescription {
+        hostname: cnm::host_name(),
+        platform: Some(platform()),
+        ..Default::default()
+    };
+    Templates::new(task, &node)
+}
+
+pub fn expanded_spec(task: &pb::Task) -> Result<pb::ContainerSpec> {
+    templates(task)
+        .container(container_spec(task)?)
+        .map_err(Error::invalid)
 }
 
 /// `c` is the task's container spec with templates expanded.

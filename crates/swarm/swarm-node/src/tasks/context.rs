@@ -18,6 +18,7 @@ use tunnel::SwarmKey;
 
 use super::attachments::{Attachment, Attachments};
 use crate::anywhere::Anywhere;
+use crate::data::Ledger;
 use crate::images::{Fetcher, ServedImages};
 use crate::peer_exchange::GossipSlot;
 
@@ -26,6 +27,7 @@ const FORGET_PAUSES: [u64; 7] = [5, 10, 30, 60, 300, 900, 3600];
 
 pub struct NodeContext {
     pub engine: Engine,
+    pub ledger: Ledger,
     pub images: Arc<Fetcher>,
     pub served_images: Arc<ServedImages>,
     pub networks: Controller,
@@ -45,6 +47,7 @@ pub struct NodeContext {
 impl NodeContext {
     pub fn new(
         engine: Engine,
+        ledger: Ledger,
         identity: Identity,
         networks: Controller,
         anywhere: Arc<Anywhere>,
@@ -57,6 +60,7 @@ impl NodeContext {
             images: Arc::new(Fetcher::new(ImageStore::new(&engine), identity)),
             served_images: Arc::new(ServedImages::new(ImageStore::new(&engine))),
             engine,
+            ledger,
             networks,
             exec_root,
             attachments: Attachments::default(),

@@ -17,7 +17,7 @@ use tracing::{error, warn};
 use super::attachment::AttachmentTask;
 use super::container::ContainerTask;
 use super::context::{NodeContext, platform};
-use super::{logs, questions};
+use super::{data, logs, questions};
 use crate::addresses::Addresses;
 use crate::anywhere::Claim;
 use crate::config::Config;
@@ -149,7 +149,28 @@ impl Executor for NodeExecutor {
         started.is_ok()
     }
 
+    async fn claims(&self) -> Vec<pb::DataClaim> {
+        match self.context.ledger.read().await {
+            Ok(entries) => entries.wire_claims(),
+            Err(error) => {
+                error!(%error, "cannot tell the leader which data this node has");
+                Vec::new()
+            }
+        }
+    }
+
     async fn assigned(&self, task: &pb::Task) {
+        let claims = data::claims(task);
+        if !claims.is_empty() {
+            let ledger = self.context.ledger.clone();
+            let id = task.id.clone();
+            // A disk that stalls must not hold up the other tasks.
+            boxed::spawn(async move {
+                if let Err(error) = ledger.change(|entries| entries.add_claims(claims)).await {
+                    warn!(task = id, %error, "failed to record the generation of a task's data");
+                }
+            });
+        }
         if let Some(service) = task
             .service_annotations
             .as_ref()

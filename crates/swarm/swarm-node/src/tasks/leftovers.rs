@@ -9,7 +9,7 @@ use super::secret_files::SecretFiles;
 
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
-/// Removes their containers and secrets, as the agent does when a node leaves.
+/// Removes their containers and secrets, as the agent does when a node leaves. Their volumes stay.
 pub async fn remove(engine: &Engine, exec_root: &Path) -> Result<()> {
     let filters = Filters([("label".to_owned(), vec![TASK_LABEL.to_owned()])].into());
     for container in engine.list(true, None, false, &filters).await? {
@@ -22,7 +22,7 @@ pub async fn remove(engine: &Engine, exec_root: &Path) -> Result<()> {
         if !container.names.iter().flatten().any(is_tasks) {
             continue;
         }
-        match engine.remove(&container.id, true, true).await {
+        match engine.remove(&container.id, true, false).await {
             Err(error) if error.kind != ErrorKind::NotFound => return Err(error),
             _ => SecretFiles::new(exec_root.join("swarm").join(task)).remove(),
         }

@@ -7,6 +7,7 @@ mod attachments;
 mod container;
 mod container_request;
 mod context;
+mod data;
 mod drain;
 mod executor;
 mod image;
@@ -16,6 +17,7 @@ mod questions;
 mod secret_files;
 
 pub use attachments::{ATTACH_TIMEOUT, Attachment};
+pub use container_request::container_spec;
 pub use context::NodeContext;
 pub use executor::NodeExecutor;
 #[cfg(test)]

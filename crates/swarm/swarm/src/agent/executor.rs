@@ -38,6 +38,10 @@ pub trait Executor: Send + Sync + 'static {
     async fn readiness(&self) -> Vec<u8> {
         Vec::new()
     }
+    /// Lists the volumes and folders that tasks have written to, for the start of a session.
+    async fn claims(&self) -> Vec<pb::DataClaim> {
+        Vec::new()
+    }
     /// Creates the controller of a task: a container, or a network attachment if `task.spec.runtime` says so.
     fn controller(
         &self,
@@ -85,6 +89,10 @@ pub trait TaskController: Send {
     async fn remove(&mut self) -> Result<(), TaskError>;
     async fn container_status(&self) -> Option<pb::ContainerStatus>;
     async fn port_status(&self) -> Option<pb::PortStatus>;
+    /// Describes the volumes and folders that the task writes to.
+    async fn data(&mut self, _has_ended: bool) -> Vec<pb::DataReport> {
+        Vec::new()
+    }
 }
 
 #[derive(Clone, Debug, thiserror::Error)]

@@ -30,6 +30,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use swarm_wire::pb;
+use swarm_wire::pb::dispatcher_client::DispatcherClient;
 use swarm_wire::pb::resource_allocator_client::ResourceAllocatorClient;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -185,11 +186,25 @@ impl Agent {
         Ok(())
     }
 
+    /// Asks the leader which of these volumes services need, and which of these services exist.
+    pub async fn needed_volumes(
+        &self,
+        asked: pb::VolumeUse,
+    ) -> Result<pb::VolumeUse, tonic::Status> {
+        let mut leader = DispatcherClient::new(self.channel()?);
+        Ok(leader
+            .needed_volumes(with_deadline(asked))
+            .await?
+            .into_inner())
+    }
+
     fn allocator(&self) -> Result<ResourceAllocatorClient<Channel>, tonic::Status> {
+        Ok(ResourceAllocatorClient::new(self.channel()?))
+    }
+
+    fn channel(&self) -> Result<Channel, tonic::Status> {
         let channel = self.0.shared.channel.borrow().clone();
-        let channel =
-            channel.ok_or_else(|| tonic::Status::unavailable("no session with a manager"))?;
-        Ok(ResourceAllocatorClient::new(channel))
+        channel.ok_or_else(|| tonic::Status::unavailable("no session with a manager"))
     }
 
     /// Tells the agent that a manager runs on this host now, or no longer does.

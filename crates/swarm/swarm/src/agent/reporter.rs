@@ -23,6 +23,7 @@ struct Shared {
 #[derive(Default)]
 struct States {
     current: BTreeMap<String, pb::TaskStatus>,
+    data: BTreeMap<String, Vec<pb::DataReport>>,
     unsent: BTreeSet<String>,
 }
 
@@ -38,9 +39,20 @@ impl Reporter {
         self.0.changed.notify_one();
     }
 
+    /// Sets what goes with the task's states from now on.
+    pub fn set_data(&self, task_id: &str, data: Vec<pb::DataReport>) {
+        let mut states = self.lock();
+        if data.is_empty() {
+            states.data.remove(task_id);
+        } else {
+            states.data.insert(task_id.to_owned(), data);
+        }
+    }
+
     pub fn remove(&self, task_id: &str) {
         let mut states = self.lock();
         states.current.remove(task_id);
+        states.data.remove(task_id);
         states.unsent.remove(task_id);
     }
 
@@ -70,7 +82,12 @@ impl Reporter {
         for task_id in ids {
             states.unsent.remove(&task_id);
             let status = states.current.get(&task_id).cloned();
-            batch.push(TaskStatusUpdate { task_id, status });
+            let data = states.data.get(&task_id).cloned().unwrap_or_default();
+            batch.push(TaskStatusUpdate {
+                task_id,
+                status,
+                data,
+            });
         }
         batch
     }
@@ -107,6 +124,7 @@ mod tests {
         let expected = TaskStatusUpdate {
             task_id: "a".into(),
             status: Some(status(pb::TaskState::Preparing)),
+            data: Vec::new(),
         };
         assert_eq!(batch, [expected]);
         reporter.set("a", status(pb::TaskState::Running));

@@ -167,7 +167,16 @@ impl Runner {
             }
             match done {
                 Some(Err(error)) => self.fail(error).await,
-                Some(Ok(())) | None => return,
+                Some(Ok(())) => {
+                    // The managers may have been upgraded since the task started.
+                    let data = self.controller.data(false).await;
+                    if !data.is_empty() && !self.desired.borrow().remove {
+                        self.reporter.set_data(&self.task.id, data);
+                        self.reporter.set(&self.task.id, self.status.clone());
+                    }
+                    return;
+                }
+                None => return,
             }
         }
     }
@@ -262,11 +271,17 @@ impl Runner {
             }
             self.status.port_status = self.controller.port_status().await;
         }
+        let mut data = Vec::new();
+        if self.status.state() >= TaskState::Ready {
+            let has_ended = self.status.state() > TaskState::Running;
+            data = self.controller.data(has_ended).await;
+        }
         self.status.timestamp = Some(SystemTime::now().into());
         if self.desired.borrow().remove {
             // The managers have forgotten the task.
             return;
         }
+        self.reporter.set_data(&self.task.id, data);
         self.reporter.set(&self.task.id, self.status.clone());
         let write = Write::State(self.task.id.clone(), self.status.clone());
         Box::pin(self.database.write(write)).await;

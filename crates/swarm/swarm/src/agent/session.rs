@@ -81,11 +81,13 @@ async fn open<'a>(
     let channel = dial::channel(addr, io).await?;
     let mut client = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
     let description = describe(agent).await;
+    let claims = agent.worker.executor().claims().await;
     let request = pb::SessionRequest {
         description: Some(description.clone()),
         session_id: id.to_owned(),
         directory_digest: agent.local_directory().digest(),
         reports_readiness: true,
+        claims,
     };
     let opened = timeout(RPC_TIMEOUT, async {
         let mut stream = client.session(request).await?.into_inner();

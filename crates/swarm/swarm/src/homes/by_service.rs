@@ -4,7 +4,7 @@ use raft_store::{Error, State};
 use swarm_wire::pb;
 
 use super::choice::slots_with_data;
-use super::places;
+use super::places::{self, Place};
 use super::record::{self, User};
 use crate::ext::ServiceExt as _;
 use crate::pass::Pass;
@@ -35,20 +35,24 @@ pub(super) fn import(pass: &mut Pass, name: &str) -> Result<(), Error> {
     let known = slots_with_data(&state, &service);
     for (slot, node) in &known {
         if !entries.contains_key(&slot.to_string()) {
-            record::leave(pass, &user(*slot), &written(*slot), node)?;
+            for place in written(*slot) {
+                record::leave(pass, &user(*slot), &place, node)?;
+            }
         }
     }
     for (key, node) in entries {
         let Ok(slot) = key.parse() else { continue };
         let places = written(slot);
         // The record of a removed service stays as it was, also when another name has taken its data over.
-        let is_taken_over = |place: &String| {
+        let is_taken_over = |place: &Place| {
             let copy = record::copy(&state, node, place);
             user(slot).service(&state).is_none()
                 && copy.is_some_and(|copy| !copy.left.contains(&user(slot)))
         };
         if known.get(&slot) != Some(node) && !places.iter().all(is_taken_over) {
-            record::claim(pass, &user(slot), &places, node)?;
+            for place in &places {
+                record::claim(pass, &user(slot), place, node)?;
+            }
         }
     }
     records::remove(pass, &record_name)
@@ -63,7 +67,9 @@ fn described_service(state: &State, name: &str, entries: &Entries) -> pb::Servic
         slot: 1,
     };
     if let Some(service) = user.service(state) {
-        let volumes = places::volume_names(service.task_spec());
+        let mounts = places::all_mounts(service.task_spec()).iter();
+        let volumes = mounts.filter(|mount| mount.r#type() == pb::mount::Type::Volume);
+        let volumes = Vec::from_iter(volumes.map(|mount| mount.source.as_str()));
         if former.is_empty() || volumes.is_empty() || volumes.iter().any(|own| former.contains(own))
         {
             return service.clone();

@@ -1,291 +1,290 @@
-//! Chooses among the copies of a task's data.
+//! Finds the node of a task's data.
 
+use std::cell::RefCell;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::rc::Rc;
 
 use raft_store::State;
 use swarm_wire::pb;
 
-use super::places::{self, Mounted};
-use super::record::{self, DataCopy, User, VOLUME};
-use super::spec::{is_job, label, width};
-use super::tie::{Tie, stays, stays_by_default, tie};
-use crate::constraint;
+use super::image_volumes;
+use super::marks::Marks;
+use super::moving::{Move, Phase};
+use super::places::{self, Mounted, Place};
+use super::record::{self, DataCopy, Kind, User};
+use super::spec::{is_tied, node_filter, per_node, spreads, width};
 use crate::ext::{NodeExt as _, ServiceExt as _, TaskExt as _};
 
-pub(crate) struct Home<'a> {
-    /// The ids of the nodes. With several, nobody can tell which data is meant.
-    pub nodes: BTreeSet<&'a str>,
-    pub tie: Tie,
-    /// The task's slot has run there before.
-    pub is_own: bool,
-    /// Places there that the task no longer mounts.
-    pub former_places: Vec<String>,
+/// Where a task's data is. Nodes are named by their ids.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Home<'a> {
+    Unplaced,
+    On(&'a str),
+    /// It goes to this node.
+    Moving(String),
+    /// Several nodes have copies that could be meant, or each has a part.
+    Unclear(BTreeSet<&'a str>),
 }
 
-impl<'a> Home<'a> {
-    pub fn node(&self) -> Option<&'a str> {
-        self.nodes
-            .first()
-            .copied()
-            .filter(|_| self.nodes.len() == 1)
-    }
+type Copies<'a> = Rc<Vec<(&'a str, DataCopy)>>;
+
+/// Reads the records of one state, each place only once.
+pub(crate) struct Atlas<'a> {
+    pub state: &'a State,
+    copies: RefCell<BTreeMap<Place, Copies<'a>>>,
+    /// A move for which tasks have to stop.
+    moving: Option<Move>,
 }
 
-/// A replica returns to the data that it has written. Any other task joins the data of others.
-pub(crate) fn home<'a>(state: &'a State, task: &pb::Task) -> Option<Home<'a>> {
-    let spec = state.services.get(&task.service_id)?.spec.as_ref()?;
-    let width = width(spec)?;
-    let label = label(spec.annotations.as_ref());
-    let mounted = places::sought(state, task);
-    if !label.unwrap_or(!mounted.is_empty()) {
-        return None;
-    }
-    let search = Search {
-        state,
-        task,
-        spec,
-        user: places::user(task),
-        tie: tie(state, spec),
-        has_label: label.is_some(),
-    };
-    if search.tie.is_none() && width > 1 && !is_job(spec) {
-        // It is scaled up, and only its first replica had data of its own.
-        return (task.slot == 1).then(|| search.own(&mounted))?;
-    }
-    search
-        .own(&mounted)
-        .or_else(|| search.join(&mounted, width))
-        .or_else(|| search.former(&mounted))
-}
-
-struct Search<'a, 'b> {
-    state: &'a State,
-    task: &'b pb::Task,
-    spec: &'a pb::ServiceSpec,
-    user: User,
-    tie: Option<Tie>,
-    has_label: bool,
-}
-
-impl<'a> Search<'a, '_> {
-    fn own(&self, mounted: &[Mounted]) -> Option<Home<'a>> {
-        let written = mounted
-            .iter()
-            .filter(|mount| !mount.is_read_only && !self.user.is_job());
-        let copies = written.flat_map(|mount| record::copies(self.state, &mount.place));
-        let own = copies.filter(|(_, copy)| copy.users.contains(&self.user));
-        self.own_home(own.map(|(node, _)| node).collect(), Vec::new())
-    }
-
-    /// A slot keeps its node when its mounts change, unless it changes from some volumes to others.
-    fn former(&self, mounted: &[Mounted]) -> Option<Home<'a>> {
-        let own_place = self.user.own_place();
-        let mut copies = Vec::new();
-        if self.has_label {
-            copies = record::of_service(self.state, &self.user.service);
-            let has_volumes = mounted.iter().any(|mount| !mount.is_folder());
-            copies.retain(|(_, place, _)| !has_volumes || !place.starts_with(VOLUME));
-        } else if self.tie.is_some() {
-            let found = record::copies(self.state, &own_place).into_iter();
-            copies.extend(found.map(|(node, copy)| (node, own_place.as_str(), copy)));
+impl<'a> Atlas<'a> {
+    pub fn new(state: &'a State) -> Self {
+        Self {
+            state,
+            copies: RefCell::default(),
+            moving: Move::of(state).filter(|own| own.phase >= Phase::Stopping),
         }
-        copies.retain(|(_, _, copy)| copy.users.contains(&self.user));
-        let (nodes, places) = copies
-            .into_iter()
-            .map(|(node, place, _)| (node, place.to_owned()))
-            .unzip();
-        self.own_home(nodes, places)
     }
 
-    fn own_home(&self, nodes: BTreeSet<&'a str>, former_places: Vec<String>) -> Option<Home<'a>> {
-        (!nodes.is_empty()).then(|| Home {
-            nodes,
-            tie: self.tie.unwrap_or(Tie::Prefers),
-            is_own: true,
-            former_places,
+    pub(super) fn copies(&self, place: &Place) -> Copies<'a> {
+        let mut known = self.copies.borrow_mut();
+        let read = || Rc::new(record::copies(self.state, place));
+        known.entry(place.clone()).or_insert_with(read).clone()
+    }
+
+    pub(super) fn spec(&self, task: &pb::Task) -> Option<&'a pb::ServiceSpec> {
+        self.state.services.get(&task.service_id)?.spec.as_ref()
+    }
+
+    /// Whether a node has the place as a share. Another node may be the server of such a folder, but not of such a volume.
+    pub(super) fn is_share(&self, place: &Place) -> bool {
+        let copies = self.copies(place);
+        copies.iter().any(|(_, copy)| copy.kind == Kind::Share)
+            && (place.is_folder() || copies.iter().all(|(_, copy)| copy.users.is_empty()))
+    }
+
+    pub fn home(&self, task: &pb::Task) -> Home<'a> {
+        if !self.spec(task).is_some_and(is_tied) {
+            return Home::Unplaced;
+        }
+        let holders = self.holders(task);
+        if let Some(moving) = &self.moving
+            && (moving.takes_image_volumes(task)
+                || holders
+                    .iter()
+                    .any(|(place, node)| moving.takes(node, place)))
+        {
+            return Home::Moving(moving.to.clone());
+        }
+        let mut nodes = BTreeSet::from_iter(holders.into_iter().map(|(_, node)| node));
+        // The image may keep its data beside the named volume, which then stays empty.
+        if nodes.is_empty() && self.writes_on_node(task) {
+            nodes.extend(image_volumes::node_of(self.state, task));
+        }
+        match nodes.first() {
+            None => Home::Unplaced,
+            Some(node) if nodes.len() == 1 => Home::On(node),
+            Some(_) => Home::Unclear(nodes),
+        }
+    }
+
+    pub(super) fn writes_on_node(&self, task: &pb::Task) -> bool {
+        places::local(task).iter().any(|mount| {
+            !mount.is_read_only
+                && mount.storage == places::Storage::Node
+                && !self.is_share(&mount.place)
         })
     }
 
-    fn join(&self, mounted: &[Mounted], width: u64) -> Option<Home<'a>> {
-        let mut mounted = Vec::from_iter(mounted);
-        let has_replicas = width > 1 && !self.user.is_job();
-        // Replicas that write data of their own do not all fit beside something that they read.
-        if has_replicas && mounted.iter().any(|mount| !mount.is_read_only) {
-            mounted.retain(|mount| !mount.is_read_only);
+    /// Lists the place and the node of each copy that may be meant for the task.
+    pub(super) fn holders(&self, task: &pb::Task) -> BTreeSet<(Place, &'a str)> {
+        let mut holders = BTreeSet::new();
+        let mut mounts = places::local(task);
+        let Some(spec) = self.spec(task).filter(|_| !mounts.is_empty()) else {
+            return holders;
+        };
+        // Replicas with data of their own do not all fit beside something that they share.
+        let has_own_copy = |mount: &Mounted| {
+            !mount.is_read_only && (!mount.is_common || mount.place.is_by_node() || spreads(spec))
+        };
+        if width(spec) > Some(1) && mounts.iter().any(has_own_copy) {
+            mounts.retain(|mount| !mount.is_read_only);
         }
-        let copies = Vec::from_iter(mounted.iter().flat_map(|mount| self.best_copies(mount)));
-        let mut nodes = BTreeSet::from_iter(copies.iter().map(|(node, _)| *node));
-        if nodes.len() > 1 {
-            let used = record::of_service(self.state, &self.user.service).into_iter();
-            let used = used
-                .filter(|(node, _, copy)| nodes.contains(node) && copy.users.contains(&self.user));
-            // The user has chosen among them before.
-            if let [node] = Vec::from_iter(BTreeSet::from_iter(used.map(|(node, ..)| node)))[..] {
-                nodes = [node].into();
+        let user = User::of(task);
+        // A backup may read a part of a service's folder. Other tasks have their own reasons to mount a file in it.
+        let has_claim = |mount: &Mounted| {
+            self.copies(&mount.place)
+                .iter()
+                .any(|(_, copy)| copy.users.contains(&user))
+        };
+        let may_be_backup = width(spec) <= Some(1) && !mounts.iter().any(has_claim);
+        for mut mount in mounts {
+            if user.is_job() || mount.is_read_only && may_be_backup {
+                mount.place = self.enclosing(&mount.place);
+            }
+            let nodes = self.choose(spec, &user, &mount);
+            holders.extend(nodes.into_iter().map(|node| (mount.place.clone(), node)));
+        }
+        holders
+    }
+
+    /// Returns the nearest folder at or above `place` in which a service keeps data, or else `place`.
+    fn enclosing(&self, place: &Place) -> Place {
+        let has_service = |place: &Place| self.copies(place).iter().any(|(_, c)| c.has_service());
+        let mut folders = std::iter::successors(Some(place.clone()), Place::parent);
+        folders.find(has_service).unwrap_or_else(|| place.clone())
+    }
+
+    /// A replica returns to the copy that it has written to. Any other task joins the copy that is in use.
+    fn choose(&self, spec: &pb::ServiceSpec, user: &User, mount: &Mounted) -> Vec<&'a str> {
+        let state = self.state;
+        let all = self.copies(&mount.place);
+        let mut copies = Vec::from_iter(all.iter());
+        let is_writer = !mount.is_read_only && !user.is_job();
+        if is_writer {
+            let own = copies.iter().filter(|(_, copy)| has_room(spec, user, copy));
+            let own = Vec::from_iter(own.map(|(node, _)| *node));
+            if !own.is_empty() {
+                return own;
             }
         }
-        let mut tie = self.tie.unwrap_or(Tie::Prefers);
-        // A backup of an empty volume would look like a success.
-        let is_kept = |user: &User| match user.service(self.state) {
-            Some(service) => stays(self.state, service),
-            None => stays_by_default(self.state),
-        };
-        let mut users = copies.iter().flat_map(|(_, copy)| &copy.users);
-        if self.user.is_job() && users.any(|user| !user.is_job() && is_kept(user)) {
-            tie = Tie::Stays;
-        }
-        // Several replicas expect several copies.
-        let must_choose =
-            tie == Tie::Stays && (!has_replicas || mounted.iter().any(|mount| !mount.is_shared));
-        (nodes.len() == 1 || nodes.len() > 1 && must_choose).then_some(Home {
-            nodes,
-            tie,
-            is_own: false,
-            former_places: Vec::new(),
-        })
-    }
-
-    fn best_copies(&self, mount: &Mounted) -> Vec<(&'a str, DataCopy)> {
-        let (state, user) = (self.state, &self.user);
-        let mut copies = record::copies(state, &mount.place);
-        let is_unused = copies.iter().all(|(_, copy)| copy.is_abandoned());
-        if is_unused && mount.is_shared && !mount.is_folder() {
-            copies = self.coming_copies(mount);
+        if self.is_share(&mount.place) {
+            return Vec::new();
         }
         copies.retain(|(_, copy)| {
-            !copy.is_abandoned() && !copy.left.contains(user) && self.may_use(mount, copy)
+            !copy.is_abandoned() && copy.kind != Kind::Share && !copy.left.contains(user)
         });
-        if user.is_job() && copies.iter().any(|(_, copy)| copy.has_service()) {
-            copies.retain(|(_, copy)| copy.has_service());
+        let is_spread = spreads(spec) || mount.place.is_by_node() && width(spec) > Some(1);
+        let has_own_copy = is_spread && mount.is_common && !mount.is_read_only;
+        if has_own_copy {
+            copies.retain(|(_, copy)| {
+                let mut others = copy.users.iter().filter(|other| *other != user);
+                others.any(|other| other.slot == user.slot.max(1)) || copy.users.is_empty()
+            });
         }
-        let admits = node_filter(self.spec);
+        let admits = node_filter(spec);
         let is_admitted = |id: &str| state.nodes.get(id).is_none_or(|node| admits(node));
         if copies.iter().any(|(node, _)| is_admitted(node)) {
             copies.retain(|(node, _)| is_admitted(node));
+        } else if is_writer {
+            // Its constraints ask for a second copy beside that of another service.
+            let is_other =
+                |other: &User| other.service != user.service && other.writes(state, &mount.place);
+            copies.retain(|(_, copy)| !copy.users.iter().any(is_other));
         } else {
-            copies.retain(|(_, copy)| self.cannot_do_without(mount, copy));
+            copies.retain(|(_, copy)| copy.has_service() || copy.users.contains(user));
         }
-        let best = copies.iter().map(|(_, copy)| self.rank(copy)).max();
-        copies.retain(|(_, copy)| Some(self.rank(copy)) == best);
-        copies
+        // A present replica counts most, then one with the same number, then the first one.
+        let rank = |copy: &DataCopy| {
+            let ranks = copy.users.iter().map(|other| {
+                let is_twin = other.slot == user.slot.max(1);
+                (
+                    other.writes(state, &mount.place),
+                    !other.is_job(),
+                    is_twin,
+                    Reverse(other.slot),
+                )
+            });
+            ranks.max()
+        };
+        if copies.len() > 1 {
+            let best = copies.iter().map(|(_, copy)| rank(copy)).max();
+            copies.retain(|(_, copy)| Some(rank(copy)) == best);
+        }
+        // Each of the next replicas takes another one.
+        if has_own_copy {
+            copies.truncate(1);
+        }
+        copies.into_iter().map(|(node, _)| *node).collect()
     }
 
-    /// Lists the copies that other services' tasks are about to create.
-    fn coming_copies(&self, mount: &Mounted) -> Vec<(&'a str, DataCopy)> {
-        let state = self.state;
-        let mut copies = BTreeMap::<&str, DataCopy>::new();
-        for service in state
-            .services
-            .values()
-            .filter(|service| service.id != self.task.service_id)
-        {
-            if service
-                .spec
-                .as_ref()
-                .and_then(|spec| tie(state, spec))
-                .is_none()
-            {
-                continue;
-            }
-            for task in state.service_tasks(&service.id) {
-                let is_coming = task.should_run()
-                    && (pb::TaskState::Assigned..=pb::TaskState::Starting)
-                        .contains(&task.observed());
-                let is_same = |other: &Mounted| other.place == mount.place;
-                if is_coming && places::mounted(task).iter().any(is_same) {
-                    let copy = copies.entry(&task.node_id).or_default();
-                    copy.users.insert(places::user(task));
-                }
-            }
-        }
-        copies.into_iter().collect()
+    /// Returns the node that keeps the slot's volumes for an image's `VOLUME`. The task goes there if it can.
+    pub fn last_node(&self, task: &pb::Task) -> Option<&'a str> {
+        let node = image_volumes::node_of(self.state, task)?;
+        self.spec(task).is_some_and(is_tied).then_some(node)
     }
 
-    fn may_use(&self, mount: &Mounted, copy: &DataCopy) -> bool {
-        let mut users = copy.users.iter();
-        if self.user.is_job() {
-            // Parallel tasks would all go to the node that has run the first one.
-            return self.tie.is_some() || copy.has_service();
-        }
-        if mount.is_read_only {
-            return true;
-        }
-        // A folder that two services write may be a share, which every node has.
-        if mount.is_folder() && self.is_in_use(copy) {
+    /// Whether the task is not replaced while its node is down, because it may still run there.
+    pub fn outlasts_outage(&self, task: &pb::Task, node: &pb::Node) -> bool {
+        let is_home = match self.home(task) {
+            Home::On(home) => home == node.id,
+            Home::Unclear(nodes) => nodes.contains(&*node.id),
+            Home::Moving(_) => true,
+            Home::Unplaced => false,
+        };
+        is_home && node.availability() != pb::node_spec::Availability::Drain
+    }
+
+    /// Whether the task has a node that its data is leaving, or has left.
+    pub fn must_follow(&self, task: &pb::Task) -> bool {
+        if task.node_id.is_empty() || self.moving.is_none() && !places::has_data(task) {
             return false;
         }
-        // Each further replica has a copy of its own.
-        self.user.slot == 1 || !mount.is_shared || users.any(|other| other.slot == self.user.slot)
-    }
-
-    /// Whether the task waits for a copy that its constraints rule out. Otherwise they ask for another copy.
-    fn cannot_do_without(&self, mount: &Mounted, copy: &DataCopy) -> bool {
-        if self.user.is_job() || mount.is_read_only {
-            return self.has_label;
+        match self.home(task) {
+            Home::Moving(_) => true,
+            Home::On(home) => home != task.node_id && self.is_left_behind(task),
+            Home::Unclear(_) => self.is_left_behind(task),
+            Home::Unplaced => false,
         }
-        self.tie == Some(Tie::Stays) && copy.has_service() && !self.is_in_use(copy)
     }
 
-    fn is_in_use(&self, copy: &DataCopy) -> bool {
-        copy.users
-            .iter()
-            .any(|user| present_tie(self.state, user).is_some())
+    /// Whether the copy that the task was placed for no longer counts, or it reads a volume that has since begun on another node.
+    fn is_left_behind(&self, task: &pb::Task) -> bool {
+        let Some(marks) = Marks::of(task) else {
+            return false;
+        };
+        let user = User::of(task);
+        places::local(task).iter().any(|mount| {
+            let copies = self.copies(&mount.place);
+            match copies.iter().find(|(node, _)| *node == task.node_id) {
+                Some((_, copy)) => {
+                    marks.generations.contains_key(&mount.place)
+                        && (copy.is_abandoned() || copy.left.contains(&user))
+                }
+                None => {
+                    mount.is_read_only
+                        && mount.is_plain_volume
+                        && marks.unplaced.contains(&mount.place)
+                        && self
+                            .holders(task)
+                            .iter()
+                            .any(|(place, _)| *place == mount.place)
+                }
+            }
+        })
     }
 
-    /// The higher, the more likely the copy is the one that is meant. Its best user decides.
-    fn rank(&self, copy: &DataCopy) -> Option<(Option<Tie>, bool, bool)> {
-        let ranks = copy.users.iter().map(|other| {
-            let has_same_slot = other.slot == self.user.slot.max(1);
-            (
-                present_tie(self.state, other),
-                has_same_slot,
-                !other.is_job(),
-            )
-        });
-        ranks.max()
+    /// Lists the nodes on which a task without a home would take an outdated copy for its data.
+    pub fn outdated_nodes(&self, task: &pb::Task) -> BTreeSet<&'a str> {
+        let mut nodes = BTreeSet::new();
+        if !self.spec(task).is_some_and(is_tied) {
+            return nodes;
+        }
+        for place in places::written(task) {
+            let copies = self.copies(&place);
+            let outdated = copies.iter().filter(|(_, copy)| copy.is_abandoned());
+            nodes.extend(outdated.map(|(node, _)| *node));
+        }
+        nodes
     }
 }
 
-/// Returns how a replica is tied to its data, if the replica still exists.
-pub(super) fn present_tie(state: &State, user: &User) -> Option<Tie> {
-    let service = user.service(state).filter(|_| !user.is_job())?;
-    let spec = service.spec.as_ref()?;
-    let is_in_slot = |task: &Arc<pb::Task>| {
-        task.slot == user.slot && task.desired_state() != pb::TaskState::Remove
-    };
-    let exists =
-        user.slot <= width(spec)?.max(1) || state.service_tasks(&service.id).any(is_in_slot);
-    exists.then(|| tie(state, spec).unwrap_or(Tie::Prefers))
-}
-
-pub(super) fn node_filter(spec: &pb::ServiceSpec) -> impl Fn(&pb::Node) -> bool + use<> {
-    let placement = spec.task_spec().and_then(|task| task.placement.as_ref());
-    let constraints = placement.map_or(&[][..], |placement| &placement.constraints);
-    let constraints = constraint::parse(constraints).unwrap_or_default();
-    move |node| {
-        constraints
-            .iter()
-            .all(|constraint| constraint.matches(node))
-    }
+/// Whether the user has a claim on the copy, and its service's limit for one node leaves room for it there.
+fn has_room(spec: &pb::ServiceSpec, user: &User, copy: &DataCopy) -> bool {
+    let before = copy.users.range(..user).rev();
+    let before = before.take_while(|other| other.service == user.service);
+    copy.users.contains(user) && (!spreads(spec) || (before.count() as u64) < per_node(spec))
 }
 
 /// Returns the node of each slot that has written data which the service still mounts.
 pub(crate) fn slots_with_data(state: &State, service: &pb::Service) -> BTreeMap<u64, String> {
     let mut slots = BTreeMap::new();
-    if !places::may_have_home(&places::task_of(service, 1)) {
+    if !places::writes_data(&places::task_of(service, 1)) {
         return slots;
     }
-    for (node, place, copy) in record::of_service(state, service.name()) {
-        for user in copy
-            .users
-            .iter()
-            .filter(|user| user.service == service.name() && !user.is_job())
-        {
-            let written = places::written(&places::task_of(service, user.slot));
-            if place == user.own_place() || written.iter().any(|own| own == place) {
-                slots.insert(user.slot, node.to_owned());
-            }
+    for (node, place, slot) in record::claims_of(state, service.name()) {
+        if slot > 0 && places::written(&places::task_of(service, slot)).contains(&place) {
+            slots.insert(slot, node.to_owned());
         }
     }
     slots
@@ -293,56 +292,28 @@ pub(crate) fn slots_with_data(state: &State, service: &pb::Service) -> BTreeMap<
 
 /// Lists the nodes on which present replicas keep a volume.
 pub fn used_copies<'a>(state: &'a State, volume: &str) -> Vec<&'a str> {
-    used(state, &format!("{VOLUME}{volume}"))
-}
-
-/// The same for a folder.
-pub fn used_folders<'a>(state: &'a State, path: &str) -> Vec<&'a str> {
-    used(state, &places::folder(path))
-}
-
-fn used<'a>(state: &'a State, place: &str) -> Vec<&'a str> {
-    let mut copies = record::copies(state, record::enclosing(state, place));
-    let best_tie = |copy: &DataCopy| {
-        copy.users
-            .iter()
-            .filter_map(|user| present_tie(state, user))
-            .max()
-    };
-    let best = copies.iter().filter_map(|(_, copy)| best_tie(copy)).max();
-    copies.retain(|(_, copy)| best.is_some() && best_tie(copy) == best);
+    let mut copies = record::copies(state, &Place::new(volume));
+    copies.retain(|(_, copy)| copy.users.iter().any(|user| user.is_present(state)));
     copies.into_iter().map(|(node, _)| node).collect()
 }
 
-/// Whether the task is not replaced while its node is down, because it may still run there.
-pub(crate) fn outlasts_outage(state: &State, task: &pb::Task, node: &pb::Node) -> bool {
-    node.availability() != pb::node_spec::Availability::Drain
-        && home(state, task)
-            .is_some_and(|home| home.tie == Tie::Stays && home.nodes.contains(&*node.id))
+/// The same for a folder, or for the one that contains it.
+pub fn used_folders<'a>(state: &'a State, path: &str) -> Vec<&'a str> {
+    used_copies(state, Atlas::new(state).enclosing(&Place::new(path)).name())
 }
 
-/// Whether the task stays with a home that is down, or that has not taken it.
+/// Whether the task stays with a home that is down or has not taken it, or may be kept from a node by an outdated copy.
 pub fn is_waiting(state: &State, task: &pb::Task) -> bool {
     let node = state.nodes.get(&task.node_id);
     let is_down = node.is_some_and(|node| node.state() == pb::node_status::State::Down);
-    task.should_run()
-        && (task.observed() == pb::TaskState::Pending || is_down && !task.ended())
-        && home(state, task).is_some_and(|home| home.tie == Tie::Stays)
-}
-
-/// Lists the services that would start without their data if a node failed.
-pub fn services_at_risk(state: &State) -> Vec<String> {
-    let is_at_risk = |spec: &&pb::ServiceSpec| {
-        let admits = node_filter(spec);
-        let mut admitted = state.nodes.values().filter(|node| admits(node));
-        tie(state, spec) == Some(Tie::Prefers) && !is_job(spec) && admitted.nth(1).is_some()
-    };
-    let specs = state
-        .services
-        .values()
-        .filter_map(|service| service.spec.as_ref());
-    specs
-        .filter(is_at_risk)
-        .map(|spec| spec.name().to_owned())
-        .collect()
+    let is_pending = task.observed() == pb::TaskState::Pending;
+    if !task.should_run() || task.ended() || !is_pending && !is_down {
+        return false;
+    }
+    let atlas = Atlas::new(state);
+    match atlas.home(task) {
+        Home::On(_) | Home::Unclear(_) => true,
+        Home::Unplaced => is_pending && !atlas.outdated_nodes(task).is_empty(),
+        Home::Moving(_) => false,
+    }
 }

@@ -1,108 +1,167 @@
-//! Reads from a task's mounts in which places it keeps data on its node.
+//! Reads from a task's mounts in which places it keeps data.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 
-use raft_store::State;
+use serde::{Deserialize, Serialize};
 use swarm_wire::pb;
 
-use super::record::{self, FOLDER, User, VOLUME};
-use super::spec::{LABEL, label};
-use crate::ext::TaskExt as _;
+use super::spec::{is_job, label};
 use crate::template;
 
-/// Longer names are not recorded.
-const MAX_NAME: usize = 255;
+/// No path is longer.
+const MAX_NAME: usize = 4096;
 
-pub(super) struct Mounted {
-    /// `volume/NAME` or `folder/PATH`.
-    pub place: String,
-    pub is_read_only: bool,
-    /// All slots of the service use this name.
-    pub is_shared: bool,
-    /// The name of a volume that takes its data along when it is removed, if the name is the same on all nodes.
-    pub plain_volume: Option<String>,
+/// The name of a volume, or the path of a folder or file.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Place(String);
+
+impl Place {
+    pub fn new(name: &str) -> Self {
+        if !name.starts_with('/') {
+            return Self(name.to_owned());
+        }
+        let path = PathBuf::from_iter(Path::new(name).components());
+        Self(path.display().to_string())
+    }
+
+    pub fn name(&self) -> &str {
+        &self.0
+    }
+
+    pub fn is_folder(&self) -> bool {
+        self.0.starts_with('/')
+    }
+
+    /// Whether it is `other`, or lies in that folder.
+    pub fn is_within(&self, other: &Self) -> bool {
+        self == other || other.is_folder() && Path::new(&self.0).starts_with(&other.0)
+    }
+
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        self.is_within(other) || other.is_within(self)
+    }
+
+    pub(super) fn parent(&self) -> Option<Self> {
+        let parent = Path::new(&self.0).parent()?.to_str()?;
+        self.is_folder().then(|| Self(parent.to_owned()))
+    }
+
+    /// Whether each node expands the name for itself.
+    pub(super) fn is_by_node(&self) -> bool {
+        self.0.contains("{{")
+    }
 }
 
-impl Mounted {
-    pub fn is_folder(&self) -> bool {
-        self.place.starts_with(FOLDER)
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Where the spec says that a mount's data is. Only a node can tell that a folder is a share, or that a plugin keeps data on it.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Storage {
+    Node,
+    Plugin,
+    Share,
+}
+
+pub struct Mounted {
+    pub place: Place,
+    /// Its position among the mounts of the spec.
+    pub index: usize,
+    pub is_read_only: bool,
+    /// All slots of the service use this name.
+    pub(super) is_common: bool,
+    pub(super) storage: Storage,
+    /// It is a volume that takes its data along when it is removed, and has the same name on all nodes.
+    pub(super) is_plain_volume: bool,
+}
+
+pub(super) fn container(spec: Option<&pb::TaskSpec>) -> Option<&pb::ContainerSpec> {
+    match spec?.runtime.as_ref()? {
+        pb::task_spec::Runtime::Container(container) => Some(container),
+        _ => None,
     }
 }
 
 pub(super) fn all_mounts(spec: Option<&pb::TaskSpec>) -> &[pb::Mount] {
-    match spec.and_then(|spec| spec.runtime.as_ref()) {
-        Some(pb::task_spec::Runtime::Container(container)) => &container.mounts,
-        _ => &[],
-    }
-}
-
-fn mounts(spec: Option<&pb::TaskSpec>) -> impl Iterator<Item = &pb::Mount> {
-    all_mounts(spec).iter().filter(|mount| keeps_data(mount))
+    container(spec).map_or(&[], |container| &container.mounts)
 }
 
 fn driver(mount: &pb::Mount) -> Option<&pb::Driver> {
     mount.volume_options.as_ref()?.driver_config.as_ref()
 }
 
-/// Whether the mount's data stays on the node, for the task's successor.
-fn keeps_data(mount: &pb::Mount) -> bool {
+/// Returns `None` if the mount has no data for the task's successor.
+fn storage(task: &pb::Task, mount: &pb::Mount) -> Option<Storage> {
     let source = &mount.source;
     if source.is_empty() || source.contains(".Task.ID") || source.contains(".Task.Name") {
-        return false;
+        return None;
     }
-    let is_local = |driver: &pb::Driver| {
-        let kind = driver.options.get("type").map_or("", String::as_str);
-        matches!(driver.name.as_str(), "" | "local")
-            && !matches!(kind, "nfs" | "nfs4" | "cifs" | "ceph" | "tmpfs")
+    if mount.r#type() == pb::mount::Type::Bind {
+        let is_wanted = label(task.service_annotations.as_ref()) == Some(true);
+        let has_data = !is_without_data(source) && (is_wanted || !is_system_folder(source));
+        return has_data.then_some(Storage::Node);
+    }
+    if mount.r#type() != pb::mount::Type::Volume {
+        return None;
+    }
+    let Some(driver) = driver(mount) else {
+        return Some(Storage::Node);
     };
-    match mount.r#type() {
-        pb::mount::Type::Volume => driver(mount).is_none_or(is_local),
-        pb::mount::Type::Bind => !is_without_data(source),
-        _ => false,
+    match (
+        &*driver.name,
+        driver.options.get("type").map(String::as_str),
+    ) {
+        ("" | "local", Some("tmpfs")) => None,
+        ("" | "local", Some("nfs" | "nfs4" | "cifs" | "ceph")) => Some(Storage::Share),
+        ("" | "local", _) => Some(Storage::Node),
+        _ => Some(Storage::Plugin),
     }
+}
+
+fn is_below(path: &str, tops: &str) -> bool {
+    tops.split(' ').any(|top| Path::new(path).starts_with(top))
 }
 
 /// Whether `path` is in a folder that a boot empties, or that the kernel fills.
 pub fn is_without_data(path: &str) -> bool {
-    let folders = ["/dev", "/proc", "/run", "/sys", "/var/run", "/var/lock"];
-    let is_below = |top: &&str| Path::new(path).starts_with(top);
-    // udisks mounts disks there.
-    let disks = ["/run/media", "/var/run/media"];
-    folders.iter().any(is_below) && !disks.iter().any(is_below)
+    // udisks mounts disks in /run/media.
+    is_below(path, "/dev /proc /run /sys /var/run /var/lock")
+        && !is_below(path, "/run/media /var/run/media")
 }
 
-/// Lists the named local volumes, with their templates.
-pub(super) fn volume_names(spec: Option<&pb::TaskSpec>) -> Vec<&str> {
-    let volumes = mounts(spec).filter(|mount| mount.r#type() == pb::mount::Type::Volume);
-    volumes.map(|mount| mount.source.as_str()).collect()
+/// Whether every host has `path` for itself.
+pub fn is_system_folder(path: &str) -> bool {
+    const TREES: &str = "/bin /boot /lib /lib64 /sbin /usr/bin /usr/lib /usr/sbin /usr/share/zoneinfo /var/log \
+                         /etc/ssl/certs /var/lib/docker/containers";
+    const SINGLE: &str = "/ /etc /tmp /usr /var /var/tmp /var/lib/docker /var/lib/docker/volumes /var/lib/pontoon \
+                          /var/lib/pontoon/volumes /etc/group /etc/hostname /etc/hosts /etc/localtime /etc/machine-id \
+                          /etc/os-release /etc/passwd /etc/resolv.conf /etc/timezone";
+    let mut single = SINGLE.split(' ');
+    is_below(path, TREES) || single.any(|own| Path::new(path) == Path::new(own))
 }
 
-/// Whether the task may need a home, as far as the task itself tells.
-pub(crate) fn may_have_home(task: &pb::Task) -> bool {
-    let annotations = task.service_annotations.as_ref();
-    annotations.is_some_and(|a| a.labels.contains_key(LABEL))
-        || !volume_names(task.spec.as_ref()).is_empty()
+pub(crate) fn has_data(task: &pb::Task) -> bool {
+    let mut mounts = all_mounts(task.spec.as_ref()).iter();
+    mounts.any(|mount| storage(task, mount).is_some())
 }
 
-pub(crate) fn writes_data(spec: Option<&pb::TaskSpec>) -> bool {
-    mounts(spec).any(|mount| !mount.readonly)
+pub(crate) fn writes_data(task: &pb::Task) -> bool {
+    let mut mounts = all_mounts(task.spec.as_ref()).iter();
+    mounts.any(|mount| !mount.readonly && storage(task, mount).is_some())
 }
 
-pub(super) fn folder(path: &str) -> String {
-    let path = PathBuf::from_iter(Path::new(path).components());
-    format!("{FOLDER}{}", path.display())
-}
-
-/// Whether a task has a volume that its successor will not get.
-pub(super) fn has_anonymous_volume(spec: Option<&pb::TaskSpec>) -> bool {
-    let is_anonymous =
-        |mount: &pb::Mount| mount.r#type() == pb::mount::Type::Volume && mount.source.is_empty();
-    all_mounts(spec).iter().any(is_anonymous)
-}
-
-pub(super) fn mounted(task: &pb::Task) -> Vec<Mounted> {
+/// Lists the mounts with data, shares among them.
+pub fn mounted(task: &pb::Task) -> Vec<Mounted> {
     let mut all = Vec::new();
-    for mount in mounts(task.spec.as_ref()) {
+    for (index, mount) in all_mounts(task.spec.as_ref()).iter().enumerate() {
+        let Some(storage) = storage(task, mount) else {
+            continue;
+        };
         let source = &mount.source;
         let has_slot = source.contains(".Task.Slot");
         // A name that depends on the node keeps its template.
@@ -114,62 +173,31 @@ pub(super) fn mounted(task: &pb::Task) -> Vec<Mounted> {
         if name.len() > MAX_NAME {
             continue;
         }
-        let is_folder = mount.r#type() == pb::mount::Type::Bind;
+        let place = Place::new(&name);
         let has_device = driver(mount).is_some_and(|driver| driver.options.contains_key("device"));
-        let place = if is_folder {
-            folder(&name)
-        } else {
-            format!("{VOLUME}{name}")
-        };
+        let is_plain = storage == Storage::Node && !has_device && !is_by_node;
         all.push(Mounted {
+            is_plain_volume: is_plain && !place.is_folder(),
             place,
+            index,
             is_read_only: mount.readonly,
-            is_shared: !has_slot || is_by_node,
-            plain_volume: (!is_folder && !has_device && !is_by_node).then_some(name),
+            is_common: !has_slot || is_by_node,
+            storage,
         });
     }
     all
 }
 
-/// Like [`mounted`], but a job or a reader seeks a part of a service's folder where that folder is.
-pub(super) fn sought(state: &State, task: &pb::Task) -> Vec<Mounted> {
+/// Lists the mounts whose data may be on a node.
+pub(super) fn local(task: &pb::Task) -> Vec<Mounted> {
     let mut all = mounted(task);
-    for mount in &mut all {
-        if mount.is_read_only || task.job_iteration.is_some() {
-            mount.place = record::enclosing(state, &mount.place).to_owned();
-        }
-    }
+    all.retain(|mount| mount.storage != Storage::Share);
     all
 }
 
-/// Whether one task writes to a place that the other mounts.
-pub(crate) fn share_data(writer: &pb::Task, other: &pb::Task) -> bool {
-    let theirs = mounted(other);
-    let mut written = mounted(writer).into_iter().filter(|own| !own.is_read_only);
-    written.any(|own| theirs.iter().any(|their| their.place == own.place))
-}
-
-/// Lists the places in which a task is recorded. Only the label says that a folder has data.
-pub(super) fn written(task: &pb::Task) -> Vec<String> {
-    let has_label = label(task.service_annotations.as_ref()) == Some(true);
-    let mut all = mounted(task);
-    all.retain(|mount| !mount.is_read_only && (has_label || !mount.is_folder()));
-    if all.is_empty() {
-        return vec![user(task).own_place()];
-    }
-    all.into_iter().map(|mount| mount.place).collect()
-}
-
-pub(super) fn user(task: &pb::Task) -> User {
-    let (service, slot) = task.named_slot();
-    User {
-        service: service.to_owned(),
-        slot: if task.job_iteration.is_some() {
-            0
-        } else {
-            slot
-        },
-    }
+pub(super) fn written(task: &pb::Task) -> Vec<Place> {
+    let written = local(task).into_iter().filter(|mount| !mount.is_read_only);
+    written.map(|mount| mount.place).collect()
 }
 
 /// Returns a task as a service would get it in a slot.
@@ -177,7 +205,7 @@ pub(super) fn task_of(service: &pb::Service, slot: u64) -> pb::Task {
     let spec = service.spec.clone().unwrap_or_default();
     pb::Task {
         service_id: service.id.clone(),
-        job_iteration: super::spec::is_job(&spec).then(pb::Version::default),
+        job_iteration: is_job(&spec).then(pb::Version::default),
         service_annotations: spec.annotations,
         spec: spec.task,
         slot,
@@ -186,7 +214,13 @@ pub(super) fn task_of(service: &pb::Service, slot: u64) -> pb::Task {
 }
 
 #[test]
-fn disks_below_run_have_data() {
+fn the_hosts_own_folders_have_no_data() {
     assert!(is_without_data("/var/run/docker.sock"));
     assert!(!is_without_data("/run/media/admin/disk"));
+    for path in ["/", "/var/log/nginx", "/etc/localtime", "/var/lib/docker/"] {
+        assert!(is_system_folder(path), "{path}");
+    }
+    for path in ["/etc/letsencrypt", "/tmp/db", "/var/lib/mysql", "/library"] {
+        assert!(!is_system_folder(path), "{path}");
+    }
 }

@@ -2,26 +2,27 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `data/volume/NAME`, `data/folder/PATH` | the time of the last change, and each `SERVICE.SLOT` that writes there; `-SERVICE.SLOT` has left |
-//! | `data/service/NAME` | the same, for a service that stays on its node without writing to either |
+//! | `data/volume/NAME`, `data/folder/PATH` | the generation, a word for the [`Kind`], and each `SERVICE.SLOT` that writes there; `-SERVICE.SLOT` has left |
 //! | `host`, `engine` | the node's name and its engine's id, by which it is known when it has joined again |
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::time::UNIX_EPOCH;
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use raft_store::{Error, Kind, State};
+use raft_store::{Error, State, Tx};
 use swarm_wire::pb;
 
+use super::places::{Place, task_of, written};
+use super::spec::width;
+use crate::ext::TaskExt as _;
 use crate::labels::ENGINE_ID;
 use crate::pass::Pass;
 use crate::records::{self, Entries};
 
 pub(super) const DATA: &str = "data/";
-pub(super) const VOLUME: &str = "volume/";
-pub(super) const FOLDER: &str = "folder/";
-const SERVICE: &str = "service/";
-const HOST: &str = "host";
+const VOLUME: &str = "data/volume/";
+const FOLDER: &str = "data/folder/";
+pub(super) const HOST: &str = "host";
 const ENGINE: &str = "engine";
 /// How many copies a node's record keeps that no present service uses.
 const MAX_UNUSED: usize = 1000;
@@ -36,18 +37,51 @@ pub(super) struct User {
 }
 
 impl User {
+    pub fn of(task: &pb::Task) -> Self {
+        let (service, slot) = task.named_slot();
+        Self {
+            service: service.to_owned(),
+            slot: if task.job_iteration.is_some() {
+                0
+            } else {
+                slot
+            },
+        }
+    }
+
+    pub fn parse(text: &str) -> Option<Self> {
+        let (service, slot) = text.rsplit_once('.')?;
+        Some(Self {
+            service: service.to_owned(),
+            slot: slot.parse().ok()?,
+        })
+    }
+
     pub fn is_job(&self) -> bool {
         self.slot == 0
     }
 
-    /// The place of a task that writes to no other one.
-    pub fn own_place(&self) -> String {
-        format!("{SERVICE}{}", self.service)
+    pub fn service<'a>(&self, state: &'a State) -> Option<&'a pb::Service> {
+        let id = state.id_of(raft_store::Kind::Service, &self.service)?;
+        Some(state.services.get(id)?)
     }
 
-    pub fn service<'a>(&self, state: &'a State) -> Option<&'a pb::Service> {
-        let id = state.id_of(Kind::Service, &self.service)?;
-        Some(state.services.get(id)?)
+    /// Whether it is a replica that still exists. The first one outlasts a scaling to 0.
+    pub fn is_present(&self, state: &State) -> bool {
+        let Some(service) = self.service(state).filter(|_| !self.is_job()) else {
+            return false;
+        };
+        let width = service.spec.as_ref().and_then(width);
+        width.is_some_and(|width| self.slot <= width.max(1))
+            || state
+                .service_tasks(&service.id)
+                .any(|task| task.slot == self.slot && task.desired_state() != pb::TaskState::Remove)
+    }
+
+    /// Whether it is present, and its service still writes to the place.
+    pub fn writes(&self, state: &State, place: &Place) -> bool {
+        let mounts_it = |service| written(&task_of(service, self.slot)).contains(place);
+        self.is_present(state) && self.service(state).is_some_and(mounts_it)
     }
 }
 
@@ -57,30 +91,62 @@ impl fmt::Display for User {
     }
 }
 
+/// Returns the name under which a task is recorded.
+pub fn writer(task: &pb::Task) -> String {
+    User::of(task).to_string()
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) enum Kind {
+    /// Its node has said nothing about it.
+    #[default]
+    Assumed,
+    /// No task is known to have started on it.
+    New,
+    /// A deploy has found it, and no task has written to it.
+    Found,
+    /// Its node has said that it keeps the data.
+    Local,
+    /// Its node has said that the data is elsewhere.
+    Share,
+    /// A move has left it behind, or has not finished it.
+    Moved,
+}
+
+const KINDS: [(Kind, &str); 5] = [
+    (Kind::Found, "found"),
+    (Kind::New, "new"),
+    (Kind::Local, "local"),
+    (Kind::Share, "share"),
+    (Kind::Moved, "moved"),
+];
+
 /// A volume or folder on one node. One without any users was found there.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct DataCopy {
-    /// In seconds since 1970.
-    changed: u64,
+    /// When it last got a user, in seconds since 1970. Each change of node raises it.
+    pub generation: u64,
+    pub kind: Kind,
     pub users: BTreeSet<User>,
-    /// Those that have gone on without it.
+    /// The users that have gone on without it.
     pub left: BTreeSet<User>,
 }
 
 impl DataCopy {
-    pub fn parse(text: &str) -> Self {
+    fn parse(text: &str) -> Self {
         let mut words = text.split(' ');
         let mut copy = Self {
-            changed: words.next().and_then(|word| word.parse().ok()).unwrap_or(0),
+            generation: words.next().and_then(|word| word.parse().ok()).unwrap_or(0),
             ..Self::default()
         };
-        for (name, slot) in words.filter_map(|word| word.rsplit_once('.')) {
-            let (set, service) = match name.strip_prefix('-') {
-                Some(service) => (&mut copy.left, service),
-                None => (&mut copy.users, name),
-            };
-            let service = service.to_owned();
-            set.extend(slot.parse().map(|slot| User { service, slot }));
+        for word in words {
+            if let Some((kind, _)) = KINDS.iter().find(|(_, name)| *name == word) {
+                copy.kind = *kind;
+            } else if let Some(user) = word.strip_prefix('-') {
+                copy.left.extend(User::parse(user));
+            } else {
+                copy.users.extend(User::parse(word));
+            }
         }
         copy
     }
@@ -90,13 +156,22 @@ impl DataCopy {
     }
 
     pub fn is_abandoned(&self) -> bool {
-        self.users.is_empty() && !self.left.is_empty()
+        let is_left = !self.left.is_empty() && self.kind != Kind::Found;
+        self.users.is_empty() && (is_left || self.kind == Kind::Moved)
+    }
+
+    /// Takes users off it, for good.
+    pub fn dismiss(&mut self, is_leaving: impl FnMut(&User) -> bool) {
+        self.left.extend(self.users.extract_if(.., is_leaving));
     }
 }
 
 impl fmt::Display for DataCopy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.changed)?;
+        write!(f, "{}", self.generation)?;
+        if let Some((_, name)) = KINDS.iter().find(|(kind, _)| *kind == self.kind) {
+            write!(f, " {name}")?;
+        }
         self.users
             .iter()
             .try_for_each(|user| write!(f, " {user}"))?;
@@ -104,109 +179,115 @@ impl fmt::Display for DataCopy {
     }
 }
 
+fn key(place: &Place) -> String {
+    let prefix = if place.is_folder() { FOLDER } else { VOLUME };
+    format!("{prefix}{place}")
+}
+
 /// Lists each node's id with its record. It includes removed nodes that had data.
 pub(super) fn all(state: &State) -> impl Iterator<Item = (&str, &Entries)> {
     records::with_prefix(state, records::NODE)
 }
 
-/// Lists the places in a record.
-pub(super) fn places(entries: &Entries) -> impl Iterator<Item = (&str, DataCopy)> {
+/// Lists the places in a record, each with the text of its copy.
+pub(super) fn texts(entries: &Entries) -> impl Iterator<Item = (&str, &String)> {
     let entries = entries.range(DATA.to_owned()..);
-    entries.map_while(|(key, text)| Some((key.strip_prefix(DATA)?, DataCopy::parse(text))))
+    let entries = entries.take_while(|(key, _)| key.starts_with(DATA));
+    entries.filter_map(|(key, text)| {
+        Some((key.strip_prefix(VOLUME).or(key.strip_prefix(FOLDER))?, text))
+    })
 }
 
-pub(super) fn copies<'a>(state: &'a State, place: &str) -> Vec<(&'a str, DataCopy)> {
-    let key = format!("{DATA}{place}");
+pub(super) fn places(entries: &Entries) -> impl Iterator<Item = (Place, DataCopy)> {
+    texts(entries).map(|(name, text)| (Place::new(name), DataCopy::parse(text)))
+}
+
+pub(super) fn copies<'a>(state: &'a State, place: &Place) -> Vec<(&'a str, DataCopy)> {
+    let key = key(place);
     all(state)
         .filter_map(|(node, entries)| Some((node, DataCopy::parse(entries.get(&key)?))))
         .collect()
 }
 
-/// Returns the nearest folder at or above `place` in which a service keeps data, or else `place`.
-pub(super) fn enclosing<'a>(state: &State, place: &'a str) -> &'a str {
-    let parent = |place: &&'a str| Some(place.rsplit_once('/')?.0);
-    std::iter::successors(Some(place), parent)
-        .take_while(|place| place.starts_with(FOLDER))
-        .find(|place| {
-            copies(state, place)
-                .iter()
-                .any(|(_, copy)| copy.has_service())
-        })
-        .unwrap_or(place)
-}
-
-/// Lists the node and the place of each copy that a service uses or has left, and maybe some others.
-pub(super) fn of_service<'a>(state: &'a State, service: &str) -> Vec<(&'a str, &'a str, DataCopy)> {
-    let mut copies = Vec::new();
+/// Lists the node, the place and the slot of each claim of a service.
+pub(super) fn claims_of<'a>(state: &'a State, service: &str) -> Vec<(&'a str, Place, u64)> {
+    let mut claims = Vec::new();
     for (node, entries) in all(state) {
-        let entries = entries.range(DATA.to_owned()..);
-        let entries = entries.map_while(|(key, text)| Some((key.strip_prefix(DATA)?, text)));
-        let named = entries.filter(|(_, text)| text.contains(service));
-        copies.extend(named.map(|(place, text)| (node, place, DataCopy::parse(text))));
+        for (name, text) in texts(entries).filter(|(_, text)| text.contains(service)) {
+            let users = DataCopy::parse(text).users.into_iter();
+            let own = users.filter(|user| user.service == service);
+            claims.extend(own.map(|user| (node, Place::new(name), user.slot)));
+        }
     }
-    copies
+    claims
 }
 
-pub(super) fn copy(state: &State, node: &str, place: &str) -> Option<DataCopy> {
+pub(super) fn copy(state: &State, node: &str, place: &Place) -> Option<DataCopy> {
     let entries = records::read(state, &records::of_node(node))?;
-    Some(DataCopy::parse(entries.get(&format!("{DATA}{place}"))?))
+    Some(DataCopy::parse(entries.get(&key(place))?))
+}
+
+pub(super) fn seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_secs())
+}
+
+/// It follows the clock, so that it is also higher than those that a restored backup has never seen.
+pub(super) fn next_generation(pass: &Pass, place: &Place) -> u64 {
+    let copies = copies(pass.state(), place).into_iter();
+    let next = copies.map(|(_, copy)| copy.generation.saturating_add(1));
+    next.fold(seconds(pass.now), u64::max)
 }
 
 /// Changes a copy, or adds it.
 pub(super) fn change(
     pass: &mut Pass,
     node: &str,
-    place: &str,
+    place: &Place,
     f: impl FnOnce(&mut DataCopy),
 ) -> Result<(), Error> {
     let state = pass.state();
     let before = copy(state, node, place);
-    let mut after = before.clone().unwrap_or_default();
+    let mut after = before.clone().unwrap_or_else(|| DataCopy {
+        generation: seconds(pass.now),
+        ..DataCopy::default()
+    });
     f(&mut after);
     if before.as_ref() == Some(&after) {
         return Ok(());
     }
-    after.changed = pass
-        .now
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs();
     let name = records::of_node(node);
     let unlisted = || Entries::from([(records::INCOMPLETE.into(), "all".into())]);
     let mut entries = records::read(state, &name).map_or_else(unlisted, Clone::clone);
-    let key = format!("{DATA}{place}");
-    if place.starts_with(SERVICE) && after.users.is_empty() {
-        entries.remove(&key);
-    } else {
-        entries.insert(key, after.to_string());
+    if before.is_none() {
+        forget_oldest(state, &mut entries);
     }
-    forget_oldest(state, &mut entries);
+    entries.insert(key(place), after.to_string());
     if let Some(node) = state.nodes.get(node) {
         identify(&mut entries, node);
     }
     records::write(pass, &name, entries)
 }
 
-pub(super) fn forget(pass: &mut Pass, node: &str, place: &str) -> Result<(), Error> {
+pub(super) fn forget(pass: &mut Pass, node: &str, place: &Place) -> Result<(), Error> {
     let name = records::of_node(node);
     let Some(mut entries) = records::read(pass.state(), &name).cloned() else {
         return Ok(());
     };
-    entries.remove(&format!("{DATA}{place}"));
+    entries.remove(&key(place));
     records::write(pass, &name, entries)
 }
 
 fn forget_oldest(state: &State, entries: &mut Entries) {
     let unused = places(entries)
         .filter(|(_, copy)| copy.users.iter().all(|user| user.service(state).is_none()));
-    let mut unused = Vec::from_iter(unused.map(|(place, copy)| (copy.changed, place.to_owned())));
+    let mut unused = Vec::from_iter(unused.map(|(place, copy)| (copy.generation, key(&place))));
     unused.sort();
     let mut bytes = 0;
-    for (age, (_, place)) in unused.iter().rev().enumerate() {
-        let key = format!("{DATA}{place}");
-        bytes += key.len() + entries.get(&key).map_or(0, String::len);
+    for (age, (_, key)) in unused.iter().rev().enumerate() {
+        bytes += key.len() + entries.get(key).map_or(0, String::len);
         if age >= MAX_UNUSED || bytes > MAX_UNUSED_BYTES {
-            entries.remove(&key);
+            entries.remove(key);
         }
     }
 }
@@ -237,57 +318,70 @@ pub fn node_name<'a>(state: &'a State, id: &'a str) -> &'a str {
 }
 
 /// Records that a user's data is on `node` now, and no longer anywhere else.
-pub(super) fn claim(
-    pass: &mut Pass,
-    user: &User,
-    places: &[String],
-    node: &str,
-) -> Result<(), Error> {
+pub(super) fn claim(pass: &mut Pass, user: &User, place: &Place, node: &str) -> Result<(), Error> {
     let state = pass.state().clone();
-    let own_place = user.own_place();
-    for place in places.iter().chain([&own_place]) {
-        let is_claimed = places.contains(place);
-        for (other, copy) in copies(&state, place) {
-            if copy.users.contains(user) && (other != node || !is_claimed) {
-                change(pass, other, place, |copy| {
-                    copy.users.remove(user);
-                    // A job follows the services, wherever it has run before.
-                    copy.left.extend((!user.is_job()).then(|| user.clone()));
-                })?;
-            }
-        }
-    }
-    for place in places {
-        change(pass, node, place, |copy| {
-            // It takes the place of its former names.
-            let is_replaced =
-                |other: &User| other.slot == user.slot && other.service(&state).is_none();
-            copy.users.retain(|other| !is_replaced(other));
-            copy.left
-                .retain(|other| other != user && !is_replaced(other));
-            copy.users.insert(user.clone());
-        })?;
-    }
-    Ok(())
-}
-
-/// Records that a user goes on without these places of `node`. So do its former names.
-pub(super) fn leave(
-    pass: &mut Pass,
-    user: &User,
-    places: &[String],
-    node: &str,
-) -> Result<(), Error> {
-    let state = pass.state().clone();
-    for place in places.iter().chain([&user.own_place()]) {
-        if copy(&state, node, place).is_some() {
-            change(pass, node, place, |copy| {
-                copy.users.retain(|other| {
-                    other != user && (other.slot != user.slot || other.service(&state).is_some())
-                });
-                copy.left.insert(user.clone());
+    let generation = next_generation(pass, place);
+    for (other, copy) in copies(&state, place) {
+        if other != node && copy.users.contains(user) {
+            change(pass, other, place, |copy| {
+                copy.users.remove(user);
+                // A job follows the services, wherever it has run before.
+                if !user.is_job() || copy.users.is_empty() {
+                    copy.left.insert(user.clone());
+                }
             })?;
         }
     }
-    Ok(())
+    change(pass, node, place, |copy| {
+        // It takes the place of its previous names.
+        let is_replaced = |other: &User| other.slot == user.slot && other.service(&state).is_none();
+        copy.users.retain(|other| !is_replaced(other));
+        copy.left
+            .retain(|other| other != user && !is_replaced(other));
+        copy.users.insert(user.clone());
+        copy.generation = generation;
+        if matches!(copy.kind, Kind::Found | Kind::Share | Kind::Moved) {
+            copy.kind = Kind::Assumed;
+        }
+    })
+}
+
+/// Records that a writer goes on without a copy. So do its previous names.
+pub(super) fn leave(pass: &mut Pass, user: &User, place: &Place, node: &str) -> Result<(), Error> {
+    let state = pass.state().clone();
+    if copy(&state, node, place).is_none() {
+        return Ok(());
+    }
+    change(pass, node, place, |copy| {
+        copy.users.retain(|other| {
+            other != user && (other.slot != user.slot || other.service(&state).is_some())
+        });
+        copy.left.insert(user.clone());
+        if copy.kind == Kind::Found {
+            copy.kind = Kind::Assumed;
+        }
+    })
+}
+
+/// A record's name with its new entries.
+pub type Change = (String, Entries);
+
+/// Runs `f` on a copy of the state, for a manager that may not lead. Returns the records that it has changed. Those of the nodes
+/// that gain data come first, so that no task is free between two writes.
+pub(super) fn draft(
+    state: &State,
+    gainers: &[&str],
+    f: impl FnOnce(&mut Pass) -> Result<(), Error>,
+) -> Result<Vec<Change>, Error> {
+    let now = SystemTime::now();
+    let mut tx = Tx::new(state.clone(), now);
+    Pass::once(&mut tx, now, f)?;
+    let mut changes = Vec::new();
+    for (name, entries) in records::with_prefix(tx.state(), "") {
+        if records::read(state, name) != Some(entries) {
+            changes.push((name.to_owned(), entries.clone()));
+        }
+    }
+    changes.sort_by_key(|(name, _)| !gainers.contains(&name.trim_prefix(records::NODE)));
+    Ok(changes)
 }

@@ -1,15 +1,15 @@
-//! The leader's changes to the records: tasks start, and nodes are removed or join again.
+//! The leader's changes to the records when nodes are removed or join again, and the services that other changes concern.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::time::SystemTime;
 
 use raft_store::{Change, Error, Object, State};
 use swarm_wire::pb;
 
-use super::record::{self, DataCopy};
-use super::spec::is_job;
-use super::tie::{DEFAULTS, stays_by_default, tie};
-use super::{by_service, places};
-use crate::ext::{NodeExt as _, TaskExt as _};
+use super::moving::{self, MOVE};
+use super::restore::RESTORED;
+use super::{by_service, image_volumes, places, record};
+use crate::ext::{NodeExt as _, ServiceExt as _};
 use crate::pass::{Pass, time};
 use crate::records::{self, Entries};
 
@@ -20,21 +20,28 @@ const MAX_REMOVED: usize = 1000;
 pub(crate) struct Upkeep {
     /// The services that still have a record of 0.5.0.
     imports: BTreeSet<String>,
-    /// The users of copies that have changed.
-    users: BTreeSet<record::User>,
-    stays_by_default: bool,
+    /// The places whose copies have changed.
+    places: BTreeSet<String>,
+    lease_end: Option<SystemTime>,
 }
 
-fn data_of(record: &pb::Resource) -> impl Iterator<Item = (&str, DataCopy)> {
-    record
-        .annotations
-        .iter()
-        .flat_map(|a| record::places(&a.labels))
+fn name_of(record: &pb::Resource) -> &str {
+    record.annotations.as_ref().map_or("", |own| &own.name)
 }
 
+fn data_of(record: &pb::Resource) -> BTreeSet<(&str, &String)> {
+    let annotations = record.annotations.iter();
+    annotations
+        .flat_map(|own| record::texts(&own.labels))
+        .collect()
+}
+
+/// Whether a change of this record may let a task start.
 pub(crate) fn is_about_homes(record: &pb::Resource) -> bool {
-    let name = record.annotations.as_ref().map_or("", |a| &a.name);
-    name == DEFAULTS || data_of(record).next().is_some()
+    let name = name_of(record);
+    name.starts_with(records::NODE)
+        || name.starts_with(image_volumes::PREFIX)
+        || [MOVE, RESTORED].contains(&name)
 }
 
 impl Upkeep {
@@ -44,101 +51,72 @@ impl Upkeep {
         };
         self.imports
             .extend(by_service::service_of(record).map(str::to_owned));
+        let mut before = BTreeSet::new();
         if let Change::Updated {
             old: Object::Resource(old),
             ..
         } = change
         {
-            let now = BTreeMap::from_iter(data_of(record));
-            for (place, before) in data_of(old).filter(|(place, copy)| now.get(place) != Some(copy))
-            {
-                self.users.extend(before.users);
-                self.users.extend(
-                    now.get(place)
-                        .into_iter()
-                        .flat_map(|copy| copy.left.clone()),
-                );
-            }
+            before = data_of(old);
         }
+        let after = data_of(record);
+        let changed = before.symmetric_difference(&after);
+        self.places
+            .extend(changed.map(|(place, _)| (*place).to_owned()));
     }
 
     /// Returns the ids of the services to reconcile. `nodes` are those that have changed.
     pub fn run(&mut self, pass: &mut Pass, nodes: &BTreeSet<String>) -> Result<Vec<String>, Error> {
-        let stays = stays_by_default(pass.state());
-        let has_switched = self.stays_by_default != stays;
-        self.stays_by_default = stays;
         for service in std::mem::take(&mut self.imports) {
             by_service::import(pass, &service)?;
         }
         if !nodes.is_empty() {
             follow_nodes(pass, nodes)?;
         }
+        self.lease_end = moving::advance(pass)?;
         let state = pass.state();
-        let users = std::mem::take(&mut self.users);
-        let mut services = Vec::from_iter(users.iter().filter_map(|user| user.service(state)));
-        if has_switched {
-            services.extend(state.services.values().map(AsRef::as_ref));
-        }
-        Ok(services.iter().map(|service| service.id.clone()).collect())
-    }
-}
-
-/// Records the nodes on which the service's tasks have started.
-pub(crate) fn remember(pass: &mut Pass, service: &pb::Service) -> Result<(), Error> {
-    let state = pass.state().clone();
-    let Some(spec) = &service.spec else {
-        return Ok(());
-    };
-    let is_tied = tie(&state, spec).is_some();
-    if !is_tied && !is_job(spec) {
-        return Ok(());
-    }
-    let mut tasks = Vec::from_iter(
-        state
-            .service_tasks(&service.id)
-            .filter(|task| task.should_run()),
-    );
-    tasks.sort_by_key(|task| task.meta.and_then(|meta| time(&meta.created_at?)));
-    // Only a slot's newest task counts: the slot may have been released from the node of an older one.
-    let newest = BTreeMap::from_iter(tasks.into_iter().map(|task| (places::user(task), task)));
-    for (user, task) in newest {
-        let node = state.nodes.get(&task.node_id);
-        let is_in_use = node.is_some_and(|node| !node.evicts_tasks() && !node.is_silent());
-        let has_started =
-            (pb::TaskState::Starting..=pb::TaskState::Failed).contains(&task.observed());
-        let places = places::written(task);
-        let is_recorded = |place: &String| {
-            record::copy(&state, &task.node_id, place)
-                .is_some_and(|copy| copy.users.contains(&user))
-        };
-        if !is_in_use || !has_started {
-            continue;
-        }
-        // A job is released for one run. The next one needs the data again.
-        for mount in places::sought(&state, task)
-            .iter()
-            .filter(|_| user.is_job())
+        let mut services = Vec::new();
+        if let Some(own) = moving::Move::of(state)
+            && own.phase == moving::Phase::Stopping
         {
-            for (node, copy) in record::copies(&state, &mount.place) {
-                if copy.left.contains(&user) && copy.has_service() {
-                    record::change(pass, node, &mount.place, |copy| {
-                        copy.left.retain(|other| *other != user)
-                    })?;
-                }
+            let open = own.open_tasks(state).into_iter();
+            services.extend(open.map(|task| task.service_id.clone()));
+        }
+        let places = std::mem::take(&mut self.places);
+        if places.is_empty() {
+            return Ok(services);
+        }
+        let has_folder = places.iter().any(|place| place.starts_with('/'));
+        let may_have_changed = |mount: &pb::Mount| {
+            let source = &mount.source;
+            let is_folder = source.starts_with('/') && !places::is_without_data(source);
+            places.contains(source) || source.contains("{{") || has_folder && is_folder
+        };
+        for service in state.services.values() {
+            if places::all_mounts(service.task_spec())
+                .iter()
+                .any(may_have_changed)
+            {
+                services.push(service.id.clone());
             }
         }
-        if is_tied && !places.iter().all(is_recorded) {
-            record::claim(pass, &user, &places, &task.node_id)?;
-        }
+        Ok(services)
     }
-    Ok(())
+
+    pub fn next_run(&self) -> Option<SystemTime> {
+        self.lease_end
+    }
+
+    pub fn forget_service(pass: &mut Pass, id: &str) -> Result<(), Error> {
+        records::remove(pass, &format!("{}{id}", image_volumes::PREFIX))
+    }
 }
 
 fn follow_nodes(pass: &mut Pass, changed: &BTreeSet<String>) -> Result<(), Error> {
     let state = pass.state().clone();
     let mut removed = Vec::new();
     for (id, entries) in record::all(&state) {
-        let has_data = record::places(entries).next().is_some();
+        let has_data = record::texts(entries).next().is_some();
         match state.nodes.get(id) {
             Some(node) if has_data && changed.contains(id) => {
                 let mut entries = entries.clone();
@@ -155,10 +133,15 @@ fn follow_nodes(pass: &mut Pass, changed: &BTreeSet<String>) -> Result<(), Error
         let name = records::of_node(id);
         if let Some(heir) = heir(&state, changed, id, entries) {
             for (place, former) in record::places(entries) {
-                record::change(pass, heir, place, |copy| {
+                record::change(pass, heir, &place, |copy| {
+                    copy.generation = former.generation;
+                    copy.kind = former.kind;
                     copy.users.extend(former.users);
                     copy.left.extend(former.left);
                 })?;
+            }
+            for (service, slot, _) in image_volumes::all(&state).filter(|(.., node)| *node == id) {
+                image_volumes::set(pass, service, slot, Some(heir))?;
             }
             records::remove(pass, &name)?;
         } else if age >= MAX_REMOVED {
@@ -172,7 +155,7 @@ fn follow_nodes(pass: &mut Pass, changed: &BTreeSet<String>) -> Result<(), Error
     Ok(())
 }
 
-fn last_change(state: &State, node: &str) -> Option<std::time::SystemTime> {
+fn last_change(state: &State, node: &str) -> Option<SystemTime> {
     time(
         &records::find(state, &records::of_node(node))?
             .meta?

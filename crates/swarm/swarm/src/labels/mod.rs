@@ -40,6 +40,9 @@ pub const MANAGER_ACCESS: Label<bool> = Label::new("pontoon.manager-access");
 /// On an engine: its id, which belongs to its data root. A manager of 0.6.0 takes a node without it for an old one.
 pub const ENGINE_ID: Label<String> = Label::new("pontoon.engine-id");
 
+/// On a task: its [`Marks`](crate::homes::Marks), in JSON.
+pub(crate) const DATA_MARKS: &str = "pontoon.data";
+
 fn is_internal(name: &str) -> bool {
     let names = [
         SWITCH.name,
@@ -52,6 +55,7 @@ fn is_internal(name: &str) -> bool {
         HOST_NETWORKS.name,
         MANAGER_ACCESS.name,
         ENGINE_ID.name,
+        DATA_MARKS,
     ];
     names.contains(&name) || name.starts_with(JOIN_TOKEN)
 }

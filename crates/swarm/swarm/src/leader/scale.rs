@@ -110,6 +110,7 @@ impl Agent {
         ];
         for state in states {
             let update = |task_id: &String| TaskStatusUpdate {
+                data: Vec::new(),
                 task_id: task_id.clone(),
                 status: Some(pb::TaskStatus {
                     state: state.into(),

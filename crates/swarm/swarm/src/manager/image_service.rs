@@ -15,6 +15,7 @@ use swarm_wire::pb;
 use tonic::Status;
 
 use crate::ext::TaskExt as _;
+use crate::homes::Move;
 use crate::images::{PATH, Pin, pins_of_services};
 use crate::replica::access::{self, ANY_NODE};
 use crate::replica::grpc_store::ClusterStore;
@@ -89,10 +90,13 @@ impl ImageService {
     }
 }
 
-/// A worker needs the images of its tasks, and a manager also those of all services.
+/// A worker needs the images of its tasks and of those that move to it, and a manager also those of all services.
 fn needs(state: &State, node_id: &str, id: &str) -> bool {
     let role = state.nodes.get(node_id).map(|node| node.role());
     if role == Some(pb::NodeRole::Manager) && pins_of_services(state).any(|(_, pin)| pin.id == id) {
+        return true;
+    }
+    if Move::of(state).is_some_and(|own| own.to == node_id && own.images.contains(id)) {
         return true;
     }
     state

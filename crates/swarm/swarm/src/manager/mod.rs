@@ -34,10 +34,10 @@ mod watch_service;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::{Mutex, MutexGuard};
-use raft_store::{External, Start, State, Store};
+use raft_store::{External, Start, State, Store, Tx};
 use swarm_wire::pb;
 use swarm_wire::pb::logs_client::LogsClient;
 use swarm_wire::pb::readiness_client::ReadinessClient;
@@ -52,7 +52,9 @@ use self::leadership::{Leadership, request_status};
 use self::server::Server;
 use crate::ca::{Identity, request};
 use crate::engine_stream::{self, Engines};
+use crate::homes;
 use crate::leader::Leader;
+use crate::pass::Pass;
 use crate::replica::grpc_store::ClusterStore;
 use crate::replica::peers::Peers;
 
@@ -151,6 +153,7 @@ impl Manager {
         identity: &Identity,
         start: Start,
     ) -> Result<Self, Error> {
+        let may_be_restored = matches!(start, Start::Alone { .. });
         let (store, messages) = open_store::open(config, identity, start).await?;
         let cluster = ClusterStore {
             store: store.clone(),
@@ -159,6 +162,11 @@ impl Manager {
         if let Err(error) = check_store(&cluster.view(), identity) {
             store.close().await;
             return Err(error);
+        }
+        let await_nodes = |tx: &mut Tx| Pass::once(tx, SystemTime::now(), homes::await_nodes);
+        if may_be_restored && let Err(error) = store.update(await_nodes).await {
+            store.close().await;
+            return Err(error.into());
         }
         let peers = Peers::new(identity.clone(), store.clone());
         let stop = CancellationToken::new();

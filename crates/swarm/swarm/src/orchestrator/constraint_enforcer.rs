@@ -5,6 +5,7 @@ use swarm_wire::pb;
 
 use crate::constraint;
 use crate::ext::{NodeExt, ServiceExt, TaskExt};
+use crate::homes;
 use crate::pass::Pass;
 
 pub fn run(pass: &mut Pass, node: &str) -> Result<(), Error> {
@@ -42,6 +43,11 @@ pub fn run(pass: &mut Pass, node: &str) -> Result<(), Error> {
         {
             cpus -= reserved.0;
             memory -= reserved.1;
+            continue;
+        }
+        // A rejected task counts as ended at once, but this one still has its data open.
+        if homes::writes_data(task) && task.job_iteration.is_none() {
+            pass.set_desired(&task.id, pb::TaskState::Shutdown)?;
             continue;
         }
         let message = "task rejected by constraint enforcer";

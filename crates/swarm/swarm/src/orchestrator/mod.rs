@@ -15,6 +15,7 @@ mod blocked_update;
 mod constraint_enforcer;
 mod global;
 mod job;
+mod leaving;
 mod memory;
 mod progress;
 mod reaper;
@@ -34,6 +35,7 @@ use raft_store::{Change, Error, Object, State};
 use swarm_wire::pb;
 use swarm_wire::pb::service_spec::Mode;
 
+pub use self::leaving::assess_leaving;
 use self::memory::Memory;
 use self::slots::is_global;
 use crate::ext::{TaskExt, takes_same_tasks};
@@ -95,7 +97,7 @@ impl Orchestrator {
         };
         let waited_for_node =
             old.desired_state() == pb::TaskState::Ready && old.observed() < pb::TaskState::Assigned;
-        let gets_home = new.observed() >= pb::TaskState::Starting && homes::may_have_home(new);
+        let gets_home = new.observed() >= pb::TaskState::Starting && homes::has_data(new);
         old.desired_state == new.desired_state
             && !waited_for_node
             && !gets_home
@@ -106,7 +108,8 @@ impl Orchestrator {
 
     /// Returns when to run again even if nothing changes.
     pub fn next_run(&self) -> Option<SystemTime> {
-        self.memory.next_run()
+        let runs = [self.memory.next_run(), self.homes.next_run()];
+        runs.into_iter().flatten().min()
     }
 
     pub fn run(&mut self, pass: &mut Pass) -> Result<(), Error> {
@@ -161,9 +164,11 @@ impl Orchestrator {
 
     fn reconcile(&mut self, pass: &mut Pass, id: &str) -> Result<(), Error> {
         let memory = &mut self.memory;
+        homes::settle_new_copies(pass, id)?;
         let Some(service) = pass.state().services.get(id).cloned() else {
             memory.updates.remove(id);
             images::forget_builds(pass, id)?;
+            homes::Upkeep::forget_service(pass, id)?;
             return reaper::reap_removed_service(pass, id);
         };
         task::update_labels(pass, &service)?;

@@ -69,7 +69,7 @@ pub fn reap_history(pass: &mut Pass, service: &Arc<pb::Service>) -> Result<(), E
 
 /// Returns how many tasks of a slot to keep; all if negative. A restart policy with a maximum number of attempts needs one more than
 /// that, to count them.
-fn history_limit(state: &State, service: &pb::Service) -> i64 {
+pub fn history_limit(state: &State, service: &pb::Service) -> i64 {
     let policy = service.task_spec().and_then(|spec| spec.restart.as_ref());
     if let Some(policy) = policy.filter(|policy| policy.max_attempts > 0) {
         return i64::try_from(policy.max_attempts.saturating_add(1)).unwrap_or(i64::MAX);

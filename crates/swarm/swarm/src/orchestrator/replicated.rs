@@ -22,17 +22,20 @@ pub fn reconcile(
     service: &Arc<pb::Service>,
 ) -> Result<(), Error> {
     let state = pass.state().clone();
+    let atlas = homes::Atlas::new(&state);
     for task in state
         .service_tasks(&service.id)
         .filter(|task| task.should_run())
     {
         let node = state.nodes.get(&task.node_id);
         let evicted = !task.node_id.is_empty()
-            && node.is_none_or(|node| {
-                node.evicts(task) && !homes::outlasts_outage(&state, task, node)
-            });
+            && node.is_none_or(|node| node.evicts(task) && !atlas.outlasts_outage(task, node));
         if task.ended() || evicted {
             restart(&mut memory.starts, pass, service, task)?;
+        } else if atlas.must_follow(task) {
+            // The restart policy does not apply, because the task has not ended by itself.
+            pass.set_desired(&task.id, pb::TaskState::Shutdown)?;
+            replace_soon(memory, pass, service, task.slot)?;
         } else if let Some(node) = node {
             restart_policy::note_outage(pass, task, node)?;
         }
@@ -72,13 +75,32 @@ pub fn reconcile(
         .chain((1..).filter(|slot| !with_data.contains_key(slot)))
         .filter(|slot| !slots.live.contains_key(&(*slot, String::new())));
     for slot in free.take(replicas.saturating_sub(slots.live.len())) {
-        slots.dead.remove(&(slot, String::new()));
-        task::create(pass, service, (slot, ""), pb::TaskState::Running)?;
+        let old = slots
+            .dead
+            .remove(&(slot, String::new()))
+            .unwrap_or_default();
+        if old.iter().any(|old| homes::precedes(&state, old)) {
+            replace_soon(memory, pass, service, slot)?;
+        } else {
+            task::create(pass, service, (slot, ""), pb::TaskState::Running)?;
+        }
     }
     for task in slots.dead.into_values().flatten() {
         pass.set_desired(&task.id, pb::TaskState::Remove)?;
     }
     update::run(memory, pass, service, &slots.live)
+}
+
+/// Creates a task that starts as soon as its predecessor has stopped.
+fn replace_soon(
+    memory: &mut Memory,
+    pass: &mut Pass,
+    service: &pb::Service,
+    slot: u64,
+) -> Result<(), Error> {
+    let id = task::create(pass, service, (slot, ""), pb::TaskState::Ready)?;
+    memory.starts.delay_until(&id, pass.now);
+    Ok(())
 }
 
 /// Returns the slots with numbers above that of the last replica.

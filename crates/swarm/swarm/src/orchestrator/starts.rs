@@ -11,6 +11,7 @@ use super::restart_policy::delay;
 use super::slots::{self, Tasks};
 use crate::allocator::attachment_addresses;
 use crate::ext::{NodeExt, TaskExt};
+use crate::homes;
 use crate::pass::{Pass, time};
 
 /// How long a replacement waits for its predecessor to stop.
@@ -63,7 +64,10 @@ impl DelayedStarts {
                 let deadline = at + STOP_TIMEOUT;
                 let next = if pass.now < at {
                     at
-                } else if waits_for_address(&state, &tasks, task) || waits_for_node(&tasks, task) {
+                } else if waits_for_address(&state, &tasks, task)
+                    || waits_for_node(&tasks, task)
+                    || tasks.iter().any(|old| homes::precedes(&state, old))
+                {
                     continue;
                 } else if pass.now < deadline && predecessor_is_stopping(&state, &tasks) {
                     deadline

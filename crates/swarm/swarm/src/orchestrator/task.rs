@@ -99,7 +99,7 @@ fn network_labels(
 
 fn needs_new_task(label: &str) -> bool {
     label.starts_with("pontoon.")
-        && label != crate::homes::LABEL
+        && ![homes::LABEL, homes::WRITERS].contains(&label)
         && !label.starts_with("pontoon.allow")
         && !label.starts_with("pontoon.policy")
 }

@@ -14,7 +14,7 @@ use super::progress::{Active, Progress};
 use super::slots::{Key, Tasks};
 use super::task;
 use crate::control::check_rollback;
-use crate::ext::{ServiceExt as _, TaskExt};
+use crate::ext::TaskExt;
 use crate::homes;
 use crate::pass::{Pass, duration};
 
@@ -60,14 +60,10 @@ pub fn run(
         true => spec.rollback,
         false => spec.update,
     });
-    let mut config = config.unwrap_or(pb::UpdateConfig {
+    let config = config.unwrap_or(pb::UpdateConfig {
         parallelism: 1,
         ..Default::default()
     });
-    // Both tasks would have one volume open.
-    if homes::stays(&state, service) && homes::writes_data(service.task_spec()) {
-        config.set_order(UpdateOrder::StopFirst);
-    }
     advance(memory, pass, service, slots, &dirty, &config)
 }
 
@@ -184,7 +180,8 @@ fn update_slot(
         .iter()
         .filter(|t| t.should_run() && !task::is_dirty(state, service, t));
     let existing = clean.max_by_key(|task| task.desired_state()).cloned();
-    let stop_first = order == UpdateOrder::StopFirst;
+    let stop_first = order == UpdateOrder::StopFirst
+        || tasks.iter().any(|old| homes::is_single_writer(state, old));
     let (id, created) = match &existing {
         Some(task) => (task.id.clone(), false),
         None => {

@@ -25,6 +25,9 @@ pub enum Refusal {
     Platform,
     HostPort,
     MaxReplicas,
+    /// With the name of the node.
+    OldCopy(String),
+
     /// With the cause that the node reports.
     Tunnel(String),
 }
@@ -247,6 +250,9 @@ impl Refusal {
             Self::Platform => format!("unsupported platform on {nodes}"),
             Self::HostPort => format!("host-mode port already in use on {nodes}"),
             Self::Tunnel(cause) => format!("no working tunnel on {nodes}: {cause:.400}"),
+            Self::OldCopy(node) => format!(
+                "node {node:.100} has a copy of its data that was left behind, and `pontoon swarm release SERVICE --to {node:.100}` goes on with that"
+            ),
             Self::MaxReplicas => "max replicas per node limit exceed".into(),
         }
     }

@@ -6,20 +6,23 @@
 
 mod filter;
 mod generic;
+mod home;
 mod load;
 mod spread;
 pub mod standalone;
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raft_store::{Change, Error, Object, State};
 use swarm_wire::pb;
 
-use crate::ext::{NodeExt as _, SlotId, TaskExt, takes_same_tasks};
-use crate::homes::{self, Tie};
+use crate::ext::{SlotId, TaskExt, takes_same_tasks};
+use crate::homes::{self, Atlas, Home};
 use crate::pass::Pass;
 use filter::Refusal;
+use home::Choice;
 use load::{Failures, Load, Loads};
 use spread::{Rank, Spread};
 
@@ -70,6 +73,8 @@ impl Scheduler {
                 self.failures.forget(&node.id);
                 self.retry = true;
             }
+            // Its claims count again.
+            Change::Created(Object::Service(_)) => self.retry = true,
             // A slot may have been released from its home.
             _ if matches!(change.object(), Object::Resource(record) if homes::is_about_homes(record)) => {
                 self.retry = true
@@ -107,12 +112,10 @@ impl Scheduler {
             self.loads.remove(other);
         }
         let filters = filter::Filters::for_task(task);
-        let home = homes::home(state, task);
+        let home = Atlas::new(state).home(task);
         let is_suitable = |node: &Arc<pb::Node>| {
             (task.node_id.is_empty() || task.node_id == node.id)
-                && home
-                    .as_ref()
-                    .is_none_or(|home| home.tie == Tie::Prefers || home.node() == Some(&node.id))
+                && (home == Home::Unplaced || home == Home::On(&node.id))
                 && filters.refusal(node, self.loads.on(&node.id)).is_none()
         };
         let fits = if self.unschedulable.contains(&task.id) {
@@ -156,17 +159,35 @@ impl Scheduler {
                     .push(task);
             }
         }
+        let atlas = Atlas::new(&state);
+        let removed = LazyCell::new(|| {
+            let tasks = state.tasks.values().map(AsRef::as_ref);
+            Vec::from_iter(tasks.filter(|task| homes::is_being_removed(&state, task)))
+        });
         for mut tasks in groups.into_values() {
             tasks.sort_by_key(|task| (task.slot, &task.id));
-            // It has the nodes of the earlier groups, whose volumes this one may share.
-            let latest = pass.state().clone();
             let mut free = Vec::new();
             for task in tasks {
-                if !self.send_home(pass, &latest, &mut loads, task)? {
-                    free.push(task);
+                if !homes::has_data(task) {
+                    if !self.send_home(pass, &atlas, &mut loads, task, &[])? {
+                        free.push(task);
+                    }
+                    continue;
+                }
+                // It may have to join a task that this run has assigned.
+                let latest = pass.state().clone();
+                let atlas = Atlas::new(&latest);
+                if !self.send_home(pass, &atlas, &mut loads, task, &removed)? {
+                    self.spread(
+                        pass,
+                        &state,
+                        &mut loads,
+                        &[task],
+                        &atlas.outdated_nodes(task),
+                    )?;
                 }
             }
-            self.spread(pass, &state, &mut loads, &free)?;
+            self.spread(pass, &state, &mut loads, &free, &BTreeSet::new())?;
         }
         for task in tried.iter().filter_map(|id| pass.state().tasks.get(id)) {
             loads.remove(task);
@@ -175,56 +196,26 @@ impl Scheduler {
         Ok(())
     }
 
-    /// Assigns a task to its home, or lets it wait for that. Returns false if it may go to any node.
+    /// Assigns a task to the node of its data, or lets it wait for that. Returns false if it may go to any node.
     fn send_home(
         &mut self,
         pass: &mut Pass,
-        state: &State,
+        atlas: &Atlas,
         loads: &mut Loads,
         task: &pb::Task,
+        removed: &[&pb::Task],
     ) -> Result<bool, Error> {
-        let Some(home) = homes::home(state, task) else {
-            return Ok(false);
-        };
-        let (id, tie) = (home.node().unwrap_or_default(), home.tie);
-        if tie == Tie::Prefers && self.failures.weight(task, id, pass.now) > 0 {
-            return Ok(false);
+        let has_failed = |node: &str| self.failures.weight(task, node, pass.now) > 0;
+        match home::choose(atlas, loads, task, removed, has_failed) {
+            Choice::Any => return Ok(false),
+            Choice::Node(node) => {
+                assign(pass, loads, task, node, "scheduler assigned task to node")?
+            }
+            Choice::Wait(reason) => {
+                self.unschedulable.insert(task.id.clone());
+                pass.set_error(&task.id, &reason)?;
+            }
         }
-        let mut obstacle = "it was removed".to_owned();
-        let mut is_brief = false;
-        if let Some(node) = state.nodes.get(id) {
-            let Some(refusal) = filter::Filters::for_task(task).refusal(node, loads.on(id)) else {
-                if tie == Tie::Stays && is_open_under_former_name(state, task, id) {
-                    self.unschedulable.insert(task.id.clone());
-                    pass.set_error(&task.id, "waits for a removed service to close its volumes")?;
-                } else {
-                    assign(pass, loads, task, node, "scheduler assigned task to node")?;
-                }
-                return Ok(true);
-            };
-            obstacle = filter::explain(std::slice::from_ref(&refusal));
-            is_brief = match refusal {
-                // A new leader has yet to hear from it.
-                Refusal::NotReady => node.state() == pb::node_status::State::Unknown,
-                Refusal::Resources | Refusal::HostPort => state.node_tasks(id).any(|old| {
-                    let is_predecessor =
-                        old.named_slot() == task.named_slot() || homes::share_data(old, task);
-                    is_predecessor && !old.should_run() && !old.ended()
-                }),
-                // The node is up, and may only have missed its managers for a while.
-                Refusal::Tunnel(_) => true,
-                _ => false,
-            };
-        }
-        match tie {
-            Tie::Stays => pass.set_error(
-                &task.id,
-                &homes::waiting_text(state, task, &home, &obstacle),
-            )?,
-            Tie::Prefers if is_brief => pass.set_error(&task.id, &obstacle)?,
-            Tie::Prefers => return Ok(false),
-        }
-        self.unschedulable.insert(task.id.clone());
         Ok(true)
     }
 
@@ -252,13 +243,14 @@ impl Scheduler {
         }
     }
 
-    /// Assigns tasks of one service with the same spec.
+    /// Assigns tasks of one service with the same spec. The `outdated` nodes have an old copy of their data.
     fn spread(
         &mut self,
         pass: &mut Pass,
         state: &State,
         loads: &mut Loads,
         tasks: &[&Arc<pb::Task>],
+        outdated: &BTreeSet<&str>,
     ) -> Result<(), Error> {
         let Some(first) = tasks.first() else {
             return Ok(());
@@ -287,7 +279,12 @@ impl Scheduler {
         }
         for (n, task) in tasks.iter().enumerate() {
             // The filters cost far more than the ranks, so they see only the nodes whose turn it is.
-            let refusal = |node: &pb::Node| filters.refusal(node, loads.on(&node.id));
+            let refusal = |node: &pb::Node| {
+                let name = || Refusal::OldCopy(homes::node_name(state, &node.id).to_owned());
+                filters
+                    .refusal(node, loads.on(&node.id))
+                    .or_else(|| outdated.contains(&*node.id).then(name))
+            };
             let Some(index) = spread.take(|index| refusal(nodes[index]).is_none()) else {
                 let refusals: Vec<_> = nodes.iter().filter_map(|node| refusal(node)).collect();
                 let reason = filter::no_suitable_node(&refusals);
@@ -308,14 +305,6 @@ impl Scheduler {
     }
 }
 
-fn is_open_under_former_name(state: &State, task: &pb::Task, node: &str) -> bool {
-    state.node_tasks(node).any(|old| {
-        !state.services.contains_key(&old.service_id)
-            && !old.has_stopped()
-            && homes::share_data(old, task)
-    })
-}
-
 fn is_pending(task: &pb::Task) -> bool {
     task.observed() == pb::TaskState::Pending && task.should_run()
 }
@@ -329,7 +318,7 @@ fn assign(
 ) -> Result<(), Error> {
     let mut new = task.clone();
     new.node_id = node.id.clone();
-    homes::note_move(pass.state(), &mut new);
+    homes::place(pass, &mut new)?;
     let available = generic::available(node, loads.on(&node.id).generic());
     new.assigned_generic_resources =
         generic::choose(available, &generic::reserved(task)).unwrap_or_default();

@@ -16,7 +16,7 @@ pub(super) mod status_reports;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use raft_store::State;
 use swarm_wire::pb;
@@ -39,9 +39,11 @@ use super::background::{Background, end_stream};
 use crate::allocator::attachment_addresses;
 use crate::anywhere::rules::{admit, check_clone};
 use crate::ext::{NodeExt, TaskExt};
+use crate::homes;
 use crate::id::new_id;
+use crate::pass::Pass;
 use crate::replica::access::{Caller, caller};
-use crate::replica::grpc_store::ClusterStore;
+use crate::replica::grpc_store::{ClusterStore, store_status};
 
 pub(super) use self::node_status::mark_nodes_unknown;
 
@@ -137,6 +139,8 @@ impl Dispatcher {
         caller: &Caller,
         request: pb::SessionRequest,
     ) -> Result<String, Status> {
+        // This comes first, because a node that has joined after the backup may have the newest data.
+        self.note_claims(&caller.node_id, &request).await?;
         let state = self.cluster.view();
         let Some(stored) = state.nodes.get(&caller.node_id) else {
             return Err(Status::not_found("node not found"));
@@ -193,6 +197,22 @@ impl Dispatcher {
 }
 
 impl Dispatcher {
+    async fn note_claims(&self, node_id: &str, request: &pb::SessionRequest) -> Result<(), Status> {
+        if !homes::has_news(
+            &self.cluster.view(),
+            node_id,
+            &request.claims,
+            SystemTime::now(),
+        ) {
+            return Ok(());
+        }
+        let name = request.description.as_ref().map_or("", |own| &own.hostname);
+        let note = |pass: &mut Pass| homes::note_claims(pass, node_id, name, &request.claims);
+        let store = &self.cluster.store;
+        let noted = store.update(|tx| Pass::once(tx, SystemTime::now(), note));
+        noted.await.map_err(store_status)
+    }
+
     /// The address at which other nodes find a node. A manager's own agent calls from the same host, perhaps over loopback: then it
     /// is the one that the manager advertises.
     fn node_addr(&self, caller: &Caller) -> IpAddr {
@@ -206,13 +226,14 @@ impl Dispatcher {
     }
 }
 
-/// Whether a new task waits for this one's fixed address. Until it starts, the old one has to serve.
+/// Whether a new task waits for this one's fixed address or data. Until it starts, the old one has to serve.
 fn has_waiting_successor(state: &State, old: &pb::Task) -> bool {
     let addresses = attachment_addresses(&old.networks);
     state.service_tasks(&old.service_id).any(|new| {
         new.slot == old.slot
             && new.should_run()
-            && !addresses.is_disjoint(&attachment_addresses(&new.networks))
+            && (!addresses.is_disjoint(&attachment_addresses(&new.networks))
+                || homes::precedes(state, old))
     })
 }
 
@@ -316,6 +337,21 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
             true => Ok(Response::new(pb::UpdateTaskStatusResponse {})),
             false => Err(dispatcher_stopped()),
         }
+    }
+
+    async fn needed_volumes(
+        &self,
+        request: Request<pb::VolumeUse>,
+    ) -> Result<Response<pb::VolumeUse>, Status> {
+        let caller = caller(&request)?;
+        let state = self.cluster.view();
+        let node = state.nodes.get(&caller.node_id);
+        let node = node.ok_or_else(|| Status::not_found("node not found"))?;
+        let needed = homes::needed_volumes(&state, node);
+        let mut asked = request.into_inner();
+        asked.volumes.retain(|name| needed.contains(name));
+        asked.services.retain(|id| state.services.contains_key(id));
+        Ok(Response::new(asked))
     }
 
     async fn update_volume_status(

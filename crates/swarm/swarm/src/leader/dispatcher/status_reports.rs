@@ -11,7 +11,10 @@ use swarm_wire::pb::update_task_status_request::TaskStatusUpdate;
 use tokio::sync::Notify;
 use tracing::debug;
 
+use crate::ext::TaskExt as _;
+use crate::homes;
 use crate::leader::background::Background;
+use crate::pass::Pass;
 
 /// Number of reports that one transaction stores at most. Others need not wait for long then.
 const BATCH: usize = 1024;
@@ -115,14 +118,25 @@ pub fn apply(
         applied_at: old.applied_at,
         ..status.clone()
     };
-    if old == applied(status) {
+    let has_data = !report.data.is_empty() && !stored.ended();
+    let is_new = old != applied(status);
+    if !is_new && !has_data {
         return Ok(());
     }
-    let mut task = pb::Task::clone(&Arc::clone(stored));
+    let mut task = pb::Task::clone(stored);
     task.status = Some(pb::TaskStatus {
         applied_by: manager_id.to_owned(),
         applied_at: Some(now.into()),
         ..status.clone()
     });
-    tx.update(task)
+    let reported = has_data.then(|| task.clone());
+    if is_new {
+        tx.update(task)?;
+    }
+    let Some(task) = reported else {
+        return Ok(());
+    };
+    Pass::once(tx, now, |pass| {
+        homes::note_reports(pass, &task, &report.data)
+    })
 }

@@ -181,8 +181,11 @@ impl Simulation {
                         continue;
                     };
                     let mut task = task.as_ref().clone();
+                    let container = pb::task_status::RuntimeStatus::Container(Default::default());
+                    let has_container = task.observed() >= TaskState::Ready;
                     task.status = Some(pb::TaskStatus {
                         state: next.into(),
+                        runtime_status: has_container.then_some(container),
                         timestamp: Some(now.into()),
                         ..Default::default()
                     });

@@ -125,7 +125,11 @@ impl Agent {
                     timestamp: Some(network.system_time().into()),
                     ..Default::default()
                 });
-                Some(TaskStatusUpdate { task_id, status })
+                Some(TaskStatusUpdate {
+                    task_id,
+                    status,
+                    data: Vec::new(),
+                })
             });
             let report = Call::Report(self.session.clone(), updates.collect());
             self.call(network, report);

@@ -376,6 +376,7 @@ async fn nodes_report_only_their_own_tasks_and_no_earlier_states() {
     let report = |id: &str, state: pb::TaskState| pb::UpdateTaskStatusRequest {
         session_id: session_id.clone(),
         updates: vec![TaskStatusUpdate {
+            data: Vec::new(),
             task_id: id.into(),
             status: Some(pb::TaskStatus {
                 state: state.into(),

@@ -1,0 +1,12 @@
+//! The data that tasks keep on this node: what it is, whose it is, and its way to another node. `swarm::homes` is the managers' side.
+
+mod blocking;
+mod ledger;
+mod storage;
+mod transfer;
+
+pub use self::ledger::{Claim, ImageVolume, Ledger};
+pub use self::storage::{
+    Storage, examine, identity, is_on_share, is_vacant, locate, within_deadline,
+};
+pub use self::transfer::{Parcel, Pass, Receipt, check_closed, not_movable, receive, send};
