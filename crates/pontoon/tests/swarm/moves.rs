@@ -217,12 +217,12 @@ fn beside_tar() {
         "for i in $(seq 0 49); do dd if=/dev/urandom of=/data/rows bs=1M count=1 seek=$((i * {megabytes} / 50)) conv=notrunc; done"
     );
     h1.ok(&format!(
-        "{CREATE_SERVICE} --name db --constraint node.hostname==h2 --mount src=data,dst=/data busybox sh -c 'change() {{ {change}; exit; }}; trap change TERM; sleep 1d & wait'"
+        "{CREATE_SERVICE} --name db --stop-grace-period 30s --constraint node.hostname==h2 --mount src=data,dst=/data busybox sh -c 'change() {{ {change}; exit; }}; trap change TERM; sleep 1d & wait'"
     ));
     wait_for_replicas(60, &h1, "db", "1/1");
     h1.ok("docker service update -d --constraint-rm node.hostname==h2 db");
     let source = folder(&h2);
-    let run = |host: &Host, line: &str| host.command("sh").args(["-c", line]).spawn().unwrap();
+    let run = |host: &Host, line: &str| host.command("bash").args(["-c", line]).spawn().unwrap();
     let finish = |mut child: std::process::Child| assert!(child.wait().unwrap().success());
     finish(run(
         &h2,
@@ -233,17 +233,14 @@ fn beside_tar() {
         &h3,
         &with_roots(
             &h3,
-            "socat -u -b 262144 TCP-LISTEN:9000 - | tar -xC $DATA && sync -f $DATA",
+            "busybox nc -l -p 9000 -e $(which tar) -xC $DATA && sync -f $DATA",
         ),
     );
-    crate::common::wait_for_listener(&h3, 9000);
+    wait_until(10, "tar listens", || h3.ok("ss -ltn").contains(":9000"));
     let begin = Instant::now();
     finish(run(
         &h2,
-        &format!(
-            "tar -cC {source} rows | socat -u -b 262144 - TCP:{}:9000",
-            h3.addr
-        ),
+        &format!("tar -cC {source} rows >/dev/tcp/{}/9000", h3.addr),
     ));
     finish(receiver);
     let by_tar = begin.elapsed().as_secs_f64();
