@@ -129,8 +129,11 @@ impl Engine {
             let exits = phase.borrow_and_update().exits;
             let files = LogFiles::new(inner.log_path(&container.id));
             let bundle = inner.bundle(&container.id);
-            let rotate = async {
-                let changes = inner.logs.watch(&inner.data_dir(&container.id)).await?;
+            let folder = inner.data_dir(&container.id);
+            let rotate = async move {
+                let changes = inner.logs.watch(&folder).await?;
+                // The engine's databases stay open for as long as it has a handle.
+                drop(inner);
                 rotation::rotate(files, limits, &bundle, changes).await;
                 Ok::<_, Error>(())
             };
