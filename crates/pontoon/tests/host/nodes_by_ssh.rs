@@ -367,10 +367,10 @@ fn a_node_stays_while_a_service_needs_it() {
         h1.ok(&format!("{create} --name {name} --replicas 0 --mount type=bind,src={folder},dst=/data busybox sleep 1d"));
     }
     let refusal = node(&leave, 1);
-    assert!(refusal.contains("db may have data in /rows/1,"));
-    assert!(refusal.contains("shards may have data in /rows/,"));
-    assert!(refusal.contains("file may have data in /table,"));
-    assert!(!refusal.contains("system may have data"));
+    assert!(refusal.contains("the data of db.1, shards.1 in /rows/1 would stay behind"));
+
+    assert!(refusal.contains("the data of file.1 in /table would stay behind"));
+    assert!(!refusal.contains("system"));
     h1.ok("docker service rm db shards file system");
 
     h1.ok("docker service create -q --name logs --stop-signal KILL --constraint node.hostname==h1 --mount type=bind,src=/etc,dst=/data busybox sleep 1d");

@@ -9,12 +9,17 @@ use crate::error::Doing;
 use crate::files::directory::has_entries;
 
 pub(super) fn create_source(source: &Path) -> Result<()> {
-    check_disk(source, |_| true)?;
+    check_mounted(source)?;
     let what = format!(
         "error while creating mount source path '{}'",
         source.display()
     );
     std::fs::create_dir_all(source).doing(what)
+}
+
+/// Fails if systemd knows a disk for a missing path that is not mounted.
+pub(super) fn check_mounted(source: &Path) -> Result<()> {
+    check_disk(source, |_| true)
 }
 
 /// An empty folder may be the mount point. A disk that systemd has given up may be optional.

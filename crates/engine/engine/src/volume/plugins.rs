@@ -52,10 +52,13 @@ impl Volumes {
         let mut lacking = Vec::new();
         let mut doubt = None;
         let mut answers = wait(join_all(asked));
-        // A plugin that has yet to start after a boot is known only by the volumes that were used here.
+        // A host's plugin that has yet to start after a boot is known only by the volumes that were used here. A managed one has a tag.
         for plugin in BTreeSet::from_iter(self.drivers()?.into_values()) {
             let plugin = self.full_name(&plugin);
-            if plugin != LOCAL && answers.iter().all(|(asked, _)| *asked != plugin) {
+            if plugin != LOCAL
+                && !plugin.contains(':')
+                && answers.iter().all(|(asked, _)| *asked != plugin)
+            {
                 answers.push((plugin, Err(Error::unavailable("it is not running"))));
             }
         }

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 
+use super::bind_disks::check_mounted;
 use crate::error::Doing;
 
 /// File systems whose contents are not meant to outlast a boot.
@@ -231,6 +232,7 @@ pub(crate) fn check_used_folder(folder: &Path) -> Result<()> {
     if folder.exists() {
         return Ok(());
     }
+    check_mounted(folder)?;
     let real = disk::resolve(folder);
     if is_temporary(&real, &mount_of(&real)?) {
         return Ok(());

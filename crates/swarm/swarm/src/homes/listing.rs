@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_store::State;
 use swarm_wire::pb;
 
-use super::choice::slots_with_data;
+use super::choice::{Atlas, slots_with_data};
 use super::image_volumes;
 use super::places::{self, Place, Storage};
 use super::record::{self, Kind, User};
@@ -113,6 +113,23 @@ pub fn volumes(
                 {
                     holding.add(user, spec);
                 }
+            }
+        }
+    }
+    // Data that a deploy has found has no claim until a task is assigned.
+    let atlas = Atlas::new(state);
+    for task in with_data(state).flat_map(|service| slots(state, service)) {
+        let written = places::written(&task);
+        for (place, node) in atlas.holders(&task) {
+            let is_found =
+                record::copy(state, node, &place).is_some_and(|copy| copy.kind == Kind::Found);
+            if let Some(spec) = atlas.spec(&task)
+                && is_found
+                && written.contains(&place)
+            {
+                all.entry((place, node.to_owned()))
+                    .or_default()
+                    .add(&User::of(&task), spec);
             }
         }
     }
