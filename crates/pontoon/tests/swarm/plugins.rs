@@ -150,14 +150,9 @@ fn tasks_and_containers_go_where_their_plugins_are() {
     ));
     assert!(h2.dir().join("plugin-volumes/new/f").exists());
 
-    // This plugin keeps its data on the node.
+    // The plugin's scope is global, so the task does not wait for its previous node.
     let first = Plugin::start(&h1, &plugin_dir(&h1), "nas");
     h1.ok("docker node update --availability drain h2");
-    wait_until(TIMEOUT, "the task waits", || {
-        h1.ok("docker service ps --no-trunc db")
-            .contains("waits for its volumes on node h2")
-    });
-    h1.ok(&format!("{} swarm release db", binary().display()));
     wait_for_task(&h1, "db");
     assert!(first.methods().contains(&"VolumeDriver.Mount".to_owned()));
     second.wait_for("VolumeDriver.Unmount", |body| body["Name"] == "data");
