@@ -48,7 +48,7 @@ pub struct Parcel {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Receipt {
-    /// What the receiver had under that name is called this now.
+    /// The receiver has renamed its own copy to this name.
     SetAside(String),
     Progress {
         bytes: u64,

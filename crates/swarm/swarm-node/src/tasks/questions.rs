@@ -18,7 +18,7 @@ pub enum Question {
     Volumes {
         names: Option<Vec<String>>,
     },
-    /// What the node has under these names.
+    /// Asks whether these volumes and folders exist, have data, or are shares.
     Places {
         places: Vec<Place>,
         wants_digests: bool,
@@ -28,7 +28,7 @@ pub enum Question {
         service_id: String,
         slot: String,
     },
-    /// Those of all slots, and whether each has data.
+    /// Asks for the unnamed volumes of all slots, and whether each has data.
     AllImageVolumes,
     /// Gets an image as for a task.
     Image {

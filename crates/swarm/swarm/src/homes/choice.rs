@@ -100,7 +100,10 @@ impl<'a> Atlas<'a> {
     pub(super) fn holders(&self, task: &pb::Task) -> BTreeSet<(Place, &'a str)> {
         let mut holders = BTreeSet::new();
         let mut mounts = places::local(task);
-        let Some(spec) = self.spec(task).filter(|_| !mounts.is_empty()) else {
+        if mounts.is_empty() {
+            return holders;
+        }
+        let Some(spec) = self.spec(task) else {
             return holders;
         };
         // Replicas with data of their own do not all fit beside something that they share.

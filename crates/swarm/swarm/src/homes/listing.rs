@@ -13,7 +13,7 @@ use super::spec::{is_tied, spreads, width};
 use crate::ext::{ServiceExt as _, TaskExt as _};
 use crate::template;
 
-/// Of larger services, only the first slots and those with recorded data are looked at.
+/// A listing covers this many slots of a service, and any others that have a task or recorded data.
 const MAX_SLOTS: u64 = 256;
 
 /// A volume or a folder on one node.
@@ -82,7 +82,10 @@ pub fn volumes(
     for task in state.tasks.values() {
         let user = User::of(task);
         let is_running = task.should_run() && task.observed() == pb::TaskState::Running;
-        let Some(spec) = spec_of(&user).filter(|_| is_running) else {
+        if !is_running {
+            continue;
+        }
+        let Some(spec) = spec_of(&user) else {
             continue;
         };
         for mount in places::local(task) {

@@ -68,7 +68,10 @@ impl User {
 
     /// Whether it is a replica that still exists. The first one outlasts a scaling to 0.
     pub fn is_present(&self, state: &State) -> bool {
-        let Some(service) = self.service(state).filter(|_| !self.is_job()) else {
+        if self.is_job() {
+            return false;
+        }
+        let Some(service) = self.service(state) else {
             return false;
         };
         let width = service.spec.as_ref().and_then(width);

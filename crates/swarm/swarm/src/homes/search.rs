@@ -14,10 +14,10 @@ use crate::ext::ServiceExt as _;
 use crate::pass::Pass;
 use crate::records;
 
-/// Of larger services, only the first slots' volumes are looked for.
+/// A deploy looks for the volumes of at most this many slots.
 const MAX_SLOTS: u64 = 256;
 
-/// What a node has under the name of a place.
+/// A node's answer about one volume or folder.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Finding {
     Missing,

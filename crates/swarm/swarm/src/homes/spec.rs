@@ -1,4 +1,4 @@
-//! What a service's labels, mode and placement say about its data.
+//! Reads the rules for a service's data from its labels, mode and placement.
 
 use swarm_wire::pb;
 use swarm_wire::pb::service_spec::Mode;
