@@ -99,7 +99,9 @@ impl Node {
         for name in self.xattr_names()? {
             let mut value = vec![0; XATTR_LIMIT];
             match fs::getxattr(self.proc_path(), &name[..], &mut value[..]) {
-                Ok(length) => drop(xattrs.insert(name, value[..length].to_vec())),
+                Ok(length) => {
+                    xattrs.insert(name, value[..length].to_vec());
+                }
                 Err(Errno::NODATA) => {}
                 Err(error) => return Err(xattr_error("read", &name, error)),
             }

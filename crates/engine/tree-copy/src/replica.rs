@@ -82,7 +82,9 @@ impl Replica {
                     written: Vec::new(),
                 }));
             }
-            Kind::Directory => drop(self.touched.insert(path.to_vec())),
+            Kind::Directory => {
+                self.touched.insert(path.to_vec());
+            }
             _ => tree.node(path)?.set_attributes(&attributes)?,
         }
         Ok(None)
@@ -115,6 +117,7 @@ impl Replica {
 
     pub fn remove(&mut self, tree: &Tree, path: &[u8]) -> io::Result<()> {
         let (parent, name) = self.open_parent(tree, path)?;
+        // A zero byte separates the names of a path, so all paths below this one sort before the byte 1.
         let subtree = path.to_vec()..[path, &[1]].concat();
         self.entries.extract_if(subtree, |_, _| true).for_each(drop);
         disk::remove_tree(parent.fd.as_fd(), OsStr::from_bytes(name))

@@ -135,10 +135,9 @@ impl Sender {
         if let Some(gone) = entries.next() {
             return Err(self.tree.at(&gone.path, changed()));
         }
-        if self.tree.is_file()
-            && Tree::open(&self.tree.path)?.root.identity() != self.tree.root.identity()
-        {
-            return Err(self.tree.at(b"", changed()));
+        if Tree::open(&self.tree.path)?.root.identity() != self.tree.root.identity() {
+            let replaced = io::Error::other("was replaced during the copy");
+            return Err(self.tree.at(b"", replaced));
         }
         Ok(digest)
     }
@@ -193,18 +192,16 @@ impl Pass<'_, '_> {
         if path == MARKER.as_bytes() {
             return Err(incomplete_source());
         }
-        self.out.send_bytes(&[])?;
+        self.out.keep_alive()?;
         while let Some(gone) = self.old.pop_front_if(|old| old.path.as_slice() < path) {
             self.remove(gone)?;
         }
         let old = self.old.pop_front_if(|old| old.path == path);
-        let original = self
-            .originals
-            .get(&node.identity())
-            .filter(|_| node.has_other_names());
-        let sent = match original {
-            Some(&(index, is_kept)) => self.send_link(path, node, old, index, is_kept)?,
-            None => {
+        let sent = match self.originals.get(&node.identity()) {
+            Some(&(index, is_kept)) if node.has_other_names() => {
+                self.send_link(path, node, old, index, is_kept)?
+            }
+            _ => {
                 let (sent, is_kept) = self.send_original(path, node, old)?;
                 if node.has_other_names() {
                     self.originals
@@ -327,6 +324,10 @@ impl Output<'_> {
 
     fn send_bytes(&mut self, messages: &[u8]) -> io::Result<()> {
         self.stream.write_all(messages)?;
+        self.keep_alive()
+    }
+
+    fn keep_alive(&mut self) -> io::Result<()> {
         if self.ticker.is_due() {
             self.send_now(&Message::Idle)?;
         }

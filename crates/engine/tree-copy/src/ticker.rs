@@ -30,7 +30,9 @@ pub(crate) fn while_ticking<T: Send>(
 ) -> io::Result<T> {
     thread::scope(|scope| {
         let (done, result) = mpsc::channel();
-        thread::Builder::new().spawn_scoped(scope, move || drop(done.send(work())))?;
+        thread::Builder::new().spawn_scoped(scope, move || {
+            let _ = done.send(work());
+        })?;
         loop {
             match result.recv_timeout(INTERVAL) {
                 Ok(result) => return result,

@@ -156,3 +156,16 @@ fn change_during_the_last_pass_fails_both_sides() {
         text
     );
 }
+
+#[test]
+fn replaced_source_fails_the_last_pass() {
+    let fixture = Fixture::new("echo old > rows");
+    let mut pair = fixture.open();
+    pair.pass(false).unwrap();
+    shell(
+        fixture.dir.path(),
+        "mv source aside && mkdir source && echo new > source/rows",
+    );
+    let error = pair.pass(true).unwrap_err().to_string();
+    assert!(error.contains("was replaced"), "{error}");
+}
