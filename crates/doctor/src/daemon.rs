@@ -4,6 +4,10 @@ use engine_types::{swarm, system};
 
 use crate::installation::Installation;
 use crate::report::Report;
+use crate::requests::get;
+
+/// A finding names at most this many containers.
+const MAX_NAMED: usize = 5;
 
 pub fn check_running(report: &mut Report, installation: &Installation) {
     let root = &installation.data_root;
@@ -43,6 +47,26 @@ pub fn check_warnings(report: &mut Report, info: &system::Info) {
             report.warning("swarm", cause, advice);
         }
     }
+}
+
+/// Reports the containers that were created before logs had a default limit.
+pub async fn check_logs(report: &mut Report, host: &str) {
+    // A daemon of the last release, which runs until its restart, does not know the request.
+    let names: Vec<String> = get(host, "/pontoon/unlimited-logs")
+        .await
+        .unwrap_or_default();
+    if names.is_empty() {
+        return;
+    }
+    let mut named = names[..names.len().min(MAX_NAMED)].join(", ");
+    if names.len() > MAX_NAMED {
+        named += &format!(" and {} more", names.len() - MAX_NAMED);
+    }
+    report.warning(
+        "logs",
+        format!("the logs of these containers from Docker or an older release grow without limit: {named}"),
+        "create them again, as with docker compose up --force-recreate or docker service update --force",
+    );
 }
 
 /// `swarm` is that section of `docker info`. `listing` is the error of `docker node ls`, if any.

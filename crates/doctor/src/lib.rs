@@ -51,6 +51,7 @@ pub async fn check(installation: &Installation, address: &str, agent: Option<Str
     }
     // A request would make systemd start a daemon that is stopped.
     if installation.is_daemon_running {
+        daemon::check_logs(&mut report, address).await;
         routing::check(&mut report, address).await;
         nodes::check(&mut report, address).await;
         services::check(&mut report, address).await;

@@ -13,6 +13,7 @@
 //! * `POST /pontoon/join-tokens/remove?id=ID`
 //! * `GET /pontoon/ipv6-clients`, `POST /pontoon/ipv6-clients?on=`: whether IPv6 clients reach the ports of services
 //! * `GET /pontoon/missing-images`: by the name of each manager, the services whose pinned images it lacks
+//! * `GET /pontoon/unlimited-logs`: the containers of Docker or of an older release whose logs do not rotate
 //! * `POST /pontoon/rotate-keys`: replaces the keys for gossip and for encrypted networks
 //! * `POST /pontoon/leave`: tells the other hosts that this one leaves its mesh. The daemon has to be restarted afterwards
 //! * `POST /pontoon/approve-node?node=NODE`: lets a node come back whose certificate has expired
@@ -60,6 +61,7 @@ pub fn routes() -> Router<Api> {
             get(ipv6_clients).merge(post(set_ipv6_clients)),
         )
         .route("/pontoon/missing-images", get(missing_images))
+        .route("/pontoon/unlimited-logs", get(unlimited_logs))
         .route("/pontoon/rotate-keys", post(rotate_keys))
         .route("/pontoon/leave", post(leave_mesh))
         .route("/pontoon/approve-node", post(approve_node))
@@ -201,6 +203,10 @@ async fn set_ipv6_clients(State(api): State<Api>, params: Params) -> Reply {
 
 async fn missing_images(State(api): State<Api>) -> Reply {
     ok(&api.backend.cluster.missing_images().await?)
+}
+
+async fn unlimited_logs(State(api): State<Api>) -> Reply {
+    ok(&api.backend.engine.unlimited_logs())
 }
 
 async fn leave_mesh(State(host): State<Networking>) -> Reply {

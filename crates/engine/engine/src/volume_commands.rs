@@ -11,6 +11,7 @@ use crate::error::{blocking, wait};
 use crate::files::directory::has_entries;
 use crate::files::tree;
 use crate::model::mount::ContainerMount;
+use crate::volume::bind_disks;
 use crate::volume::store::{ANONYMOUS, LOCAL, check};
 
 impl Inner {
@@ -142,6 +143,23 @@ impl Engine {
         let used = self.inner.volumes.used.clone();
         let path = path.to_owned();
         blocking(move || used.check_disk(&path)).await
+    }
+
+    /// Fails if systemd knows a disk for a path that is not mounted. What is written there would vanish below that disk.
+    pub async fn check_mounted(&self, path: &Path) -> Result<()> {
+        let path = path.to_owned();
+        blocking(move || bind_disks::check_mounted(&path)).await
+    }
+
+    /// Gives a folder of the host another name, unless a disk would go along. The path has no links.
+    pub async fn folder_rename(&self, real: &Path, new: &Path) -> Result<()> {
+        let real = real.to_owned();
+        let new = new.to_owned();
+        blocking(move || {
+            bind_disks::check_unmounted(&real)?;
+            disk::rename(&real, &new, disk::Survives::PowerCut).map_err(Error::system)
+        })
+        .await
     }
 
     pub async fn local_volume_names(&self) -> Result<Vec<String>> {

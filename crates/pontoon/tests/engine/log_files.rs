@@ -97,7 +97,7 @@ fn log_options_are_checked() {
         ("--log-opt max-file=0", "max-file cannot be less than 1"),
         (
             "--log-opt compress=true --log-opt max-file=1",
-            "compress cannot be true when max-file is less than 2 or max-size is not set",
+            "compress cannot be true when max-file is less than 2",
         ),
     ] {
         let run = h1.sh(&format!("docker run --rm {options} busybox true"));

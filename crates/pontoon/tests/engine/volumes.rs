@@ -386,6 +386,23 @@ fn no_container_starts_on_a_stand_in_for_used_storage() {
     assert_eq!(h1.ok(&format!("ls {disk}")), "");
     h1.ok(&format!("rm -r {dir}/data/used/disks && {}", start(&films)));
 
+    let media = format!("{dir}/media");
+    let music = format!("{media}/music");
+    h1.ok(&format!("mkdir -p {music}"));
+    mount(&music);
+    h1.ok(&format!("{} && umount {music}", start(&media)));
+    assert_refused(&start(&media), "music is not mounted");
+    h1.ok(&format!(
+        "docker run --rm --mount type=bind,src={media},dst=/x,bind-recursive=disabled busybox true"
+    ));
+    h1.ok(&format!("rmdir {music} && {}", start(&media)));
+
+    // The engine's own mount of a volume is no disk that has to be there.
+    mount(&disk);
+    run(&h1, "first", "-v bound:/x");
+    h1.ok(&format!("{} && docker rm -f first", start("bound")));
+    h1.ok(&format!("{} && umount {disk}", start("bound")));
+
     h1.ok("docker volume create rows");
     mount(&data);
     h1.ok(&format!("{} && umount {data}", start("rows")));

@@ -42,6 +42,8 @@ fn opens(release: &str, sharing: Sharing) {
     let before = std::fs::read_to_string(lab_dir(&site).join("objects.txt")).unwrap();
     let before = before.lines().map(str::to_owned).collect();
     assert_nothing_lost(before, &site.hosts, true);
+    let advice = site.hosts[0].sh(&format!("{} doctor", binary().display()));
+    assert!(advice.stdout.contains("grow without limit"), "{advice:?}");
     site.assert_works();
     site.lab.assert_clean();
 }

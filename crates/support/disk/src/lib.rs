@@ -35,7 +35,7 @@ pub use files::{
 };
 pub use format::{Format, rewrite_json};
 pub use inspect::inspect;
-pub use mounts::{Mount, mount_points, mounts, resolve};
+pub use mounts::{Mount, innermost, mount_points, mounts, resolve};
 pub use redb::ReadableTable;
 pub use remove::{is_mount_point, remove_dir_all, remove_tree};
 pub use retrying::{Change, RetryingDatabase};

@@ -70,6 +70,12 @@ pub fn mounts(process: impl AsRef<Path>) -> io::Result<Vec<Mount>> {
     lines.filter(|line| !line.is_empty()).map(parse).collect()
 }
 
+/// Returns the mount that has a path without links. Of several at one point, that is the last.
+pub fn innermost<'a>(mounts: &'a [Mount], real: &Path) -> Option<&'a Mount> {
+    let above = mounts.iter().filter(|mount| real.starts_with(&mount.point));
+    above.max_by_key(|mount| mount.point.components().count())
+}
+
 /// Lists the mount points of this process.
 pub fn mount_points() -> io::Result<Vec<PathBuf>> {
     let mounts = mounts("/proc/self")?.into_iter();

@@ -40,6 +40,18 @@ impl Engine {
         self.follow_log(&container, options, false).await
     }
 
+    /// Names the containers whose logs have no limit only because Docker or an older release has created them.
+    pub fn unlimited_logs(&self) -> Vec<String> {
+        let name_if_unlimited = |record: &Record| {
+            let is_unlimited = record.log_config() != record.host_config.log_config;
+            is_unlimited.then(|| record.name.trim_prefix('/').to_owned())
+        };
+        let all = self.inner.containers.all().into_iter();
+        let mut names = Vec::from_iter(all.filter_map(|own| own.with(name_if_unlimited)));
+        names.sort();
+        names
+    }
+
     /// Whether `docker logs` works. Docker reads from a plugin that supports it, so `cache-disabled` does not count then.
     async fn has_readable_log(&self, container: &Container) -> Result<bool> {
         if container.with(Record::keeps_readable_log) {

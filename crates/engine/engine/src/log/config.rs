@@ -119,7 +119,7 @@ pub(crate) fn limits(log: &LogConfig) -> Result<Option<Limits>> {
     let max_files = files.unwrap_or(if is_one_file { 1 } else { DEFAULT_FILES });
     if compress == Some(true) && max_files == 1 {
         return Err(Error::invalid(
-            "compress cannot be true when max-file is less than 2 or max-size is not set",
+            "compress cannot be true when max-file is less than 2",
         ));
     }
     Ok(Some(Limits {

@@ -31,6 +31,18 @@ pub struct ContainerMount {
     pub copy_up: bool,
 }
 
+impl ContainerMount {
+    /// Whether the container may be the one that mounts a file system at a bind's source.
+    pub(crate) fn is_shared(&self) -> bool {
+        self.point.propagation.ends_with("shared")
+    }
+
+    /// Whether the container gets the mounts below a bind's source once, at its start. With propagation, they may come and go.
+    pub(crate) fn keeps_submounts(&self) -> bool {
+        !self.non_recursive && !self.is_shared() && !self.point.propagation.ends_with("slave")
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub enum Submounts {
     /// Read-only too, if the runtime supports that.

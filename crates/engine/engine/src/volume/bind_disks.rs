@@ -18,8 +18,20 @@ pub(super) fn create_source(source: &Path) -> Result<()> {
 }
 
 /// Fails if systemd knows a disk for a missing path that is not mounted.
-pub(super) fn check_mounted(source: &Path) -> Result<()> {
+pub(crate) fn check_mounted(source: &Path) -> Result<()> {
     check_disk(source, |_| true)
+}
+
+/// Fails if a file system is mounted at or in a folder, whose path has no links.
+pub(crate) fn check_unmounted(real: &Path) -> Result<()> {
+    let points = disk::mount_points().doing("read the host's mounts")?;
+    match points.iter().find(|point| point.starts_with(real)) {
+        Some(point) => Err(Error::conflict(format!(
+            "another file system is mounted at {}: unmount it first",
+            point.display()
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// An empty folder may be the mount point. A disk that systemd has given up may be optional.

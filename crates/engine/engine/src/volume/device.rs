@@ -98,7 +98,7 @@ pub(crate) fn open(options: &DeviceOptions, used: &UsedStorage) -> Result<Detach
     let mut parsed = MountOptions::parse(option("o"));
     let tree = match parsed.bind {
         Some(recursive) => {
-            used.use_path(Path::new(device))?;
+            used.use_path(Path::new(device), !recursive.is_empty())?;
             check_source(Path::new(device))?;
             let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
             rustix::mount::open_tree(CWD, device, flags | recursive).doing(what())?

@@ -1,6 +1,6 @@
 //! Volumes, and the mounts that containers ask for.
 
-mod bind_disks;
+pub(crate) mod bind_disks;
 pub(crate) mod device;
 pub(crate) mod dockers_paths;
 pub(crate) mod fill;

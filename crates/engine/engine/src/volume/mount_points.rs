@@ -286,9 +286,8 @@ pub(crate) fn create_bind_sources(
     mark_bind_folders(mounts, &record.host_config, |_| true);
     for mount in mounts.iter().filter(|m| m.point.r#type == "bind") {
         let source = Path::new(&mount.point.source);
-        // Such a container may be the one that mounts the file system there.
-        if !mount.point.propagation.ends_with("shared") {
-            used.use_path(source)?;
+        if !mount.is_shared() {
+            used.use_path(source, mount.keeps_submounts())?;
         }
         if mount.is_recreated && !source.exists() {
             if !record.state.started_at.is_zero() {

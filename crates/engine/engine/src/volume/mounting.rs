@@ -115,8 +115,8 @@ impl Volumes {
     fn remember(&self, mounted: &ContainerMount) -> Result<()> {
         let point = &mounted.point;
         let source = Path::new(&point.source);
-        if point.r#type == "bind" {
-            return self.used.use_path(source);
+        if point.r#type == "bind" && !mounted.is_shared() {
+            return self.used.use_path(source, mounted.keeps_submounts());
         }
         if point.r#type != "volume" || mounted.anonymous {
             return Ok(());

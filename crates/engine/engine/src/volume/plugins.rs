@@ -2,7 +2,7 @@
 //!
 //! These functions wait for plugins, so they are for threads that may block.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use engine_types::volume::Volume;
 use engine_types::{Error, ErrorKind, Result, Time};
@@ -52,14 +52,15 @@ impl Volumes {
         let mut lacking = Vec::new();
         let mut doubt = None;
         let mut answers = wait(join_all(asked));
-        // A host's plugin that has yet to start after a boot is known only by the volumes that were used here. A managed one has a tag.
-        for plugin in BTreeSet::from_iter(self.drivers()?.into_values()) {
+        // A host's plugin that has yet to start after a boot is known only by the volumes that were used here.
+        for (volume, plugin) in self.drivers()? {
             let plugin = self.full_name(&plugin);
-            if plugin != LOCAL
-                && !plugin.contains(':')
-                && answers.iter().all(|(asked, _)| *asked != plugin)
-            {
-                answers.push((plugin, Err(Error::unavailable("it is not running"))));
+            let is_managed = plugin.contains(':');
+            if plugin != LOCAL && !is_managed && answers.iter().all(|(asked, _)| *asked != plugin) {
+                let text = format!(
+                    "it is not running (if it is uninstalled, forget its volume with: docker volume rm --force {volume})"
+                );
+                answers.push((plugin, Err(Error::unavailable(text))));
             }
         }
         for (plugin, answer) in answers {

@@ -20,6 +20,7 @@ use engine_types::{Error, Result, Time};
 use parking_lot::Mutex;
 use plugin_client::Plugins;
 
+use super::bind_disks::check_unmounted;
 use super::device::{self, DeviceOptions};
 use super::path_locks::{PathLock, PathLocks};
 use super::used::UsedStorage;
@@ -377,14 +378,8 @@ impl Volumes {
             device::unmount(&data)?;
             std::fs::remove_dir(&data).doing(format!("remove {}", data.display()))?;
         }
-        let own = disk::resolve(&self.dir).join(name);
-        let mounts = disk::mount_points().doing(&what)?;
-        if let Some(path) = mounts.iter().find(|path| path.starts_with(&own)) {
-            let path = path.display();
-            return Err(Error::conflict(format!(
-                "{what}: another file system is mounted at {path}: unmount it first"
-            )));
-        }
+        check_unmounted(&disk::resolve(&self.dir).join(name))
+            .map_err(|error| error.context(&what))?;
         self.used.forget_volume(name)?;
         // The data goes first, so that the labels stay for as long as the volume does. What a link leads to is not ours.
         if !folder.is_symlink() {
@@ -404,7 +399,10 @@ impl Volumes {
     pub fn rename(&self, name: &str, new: &str) -> Result<()> {
         check(new)?;
         let what = format!("rename volume {name}");
-        // Only an empty folder would be replaced, and a volume's has its data in it.
+        // A disk would go along, and come back over the new volume of this name at the next boot.
+        check_unmounted(&disk::resolve(&self.dir).join(name))
+            .map_err(|error| error.context(&what))?;
+        // The kernel refuses to replace another volume, because a volume's folder is never empty.
         disk::rename(
             &self.dir.join(name),
             &self.dir.join(new),

@@ -1,12 +1,13 @@
 //! Remembers the storage that containers have used, so that none starts on an empty stand-in for it.
 //!
 //! ```text
-//! used/disks/<mount point>/disk.json   a bind's source or a volume has been on the file system that was mounted there
+//! used/disks/<mount point>/disk.json   a bind's source or a volume has been on, or above, the file system that was mounted there
 //! used/volumes/<name>                  a container has mounted this named volume
 //! ```
 //!
 //! Each record is a file of its own, which the user removes to give that storage up. These functions may wait for a file server.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use disk::{Mount, Survives};
@@ -33,6 +34,9 @@ static WRITING: Mutex<()> = Mutex::new(());
 struct Used {
     /// The volume's plugin had forgotten it, and no mount has shown its data since.
     is_recreated: bool,
+    /// The folders that containers have mounted with this disk below them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    seen_from: BTreeSet<String>,
 }
 
 impl disk::json::Record for Used {
@@ -53,46 +57,69 @@ impl UsedStorage {
 
     /// Fails if `path` has been on a file system that is not mounted.
     pub fn check_disk(&self, path: &Path) -> Result<()> {
-        if !self.has_disks() {
+        let real = disk::resolve(path);
+        if !self.has_disk_above(&real) {
             return Ok(());
         }
-        let real = disk::resolve(path);
-        self.check_above(&real, &mount_of(&real)?)
+        self.check_above(&real, &mount_of(&real, &host_mounts()?))
     }
 
-    /// Checks the disk of a path that a container is about to use, and remembers it.
-    pub fn use_path(&self, path: &Path) -> Result<()> {
-        check_complete(path)?;
-        if self.is_beside_data_root(path) {
+    /// Checks the disk of a path that a container is about to use, and remembers it. With `is_recursive`, it does the same for the
+    /// disks that are mounted below the path.
+    pub fn use_path(&self, path: &Path, is_recursive: bool) -> Result<()> {
+        let real = disk::resolve(path);
+        check_complete(&real)?;
+        let has_submounts = is_recursive && real.is_dir();
+        let is_socket_or_device = real.exists() && !real.is_dir() && !real.is_file();
+        if is_socket_or_device || !has_submounts && self.needs_no_record(&real) {
             return Ok(());
         }
-        let real = disk::resolve(path);
-        self.use_on(&real, &mount_of(&real)?)
+        self.use_on(&real, has_submounts, &host_mounts()?)
     }
 
-    fn has_disks(&self) -> bool {
-        self.data_root.join("used/disks").exists()
+    fn has_disk_above(&self, real: &Path) -> bool {
+        let mut points = real.ancestors();
+        points.any(|point| self.disk_record(point).exists())
     }
 
-    /// Whether there is nothing to check or to remember about a path. Reading the mounts of a host with many containers takes long.
-    fn is_beside_data_root(&self, path: &Path) -> bool {
+    /// Whether a path is on the data root's disk, and has never been on another one. This saves reading the host's mounts, which
+    /// takes milliseconds with many containers.
+    fn needs_no_record(&self, real: &Path) -> bool {
         let mount_id = |path: &Path| {
             let found = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;
             (found.stx_mask & StatxFlags::MNT_ID.bits() != 0).then_some(found.stx_mnt_id)
         };
-        let own = mount_id(path);
-        own.is_some() && own == mount_id(&self.data_root) && !self.has_disks()
+        let own = mount_id(real);
+        own.is_some() && own == mount_id(&self.data_root) && !self.has_disk_above(real)
     }
 
-    fn use_on(&self, real: &Path, mount: &Mount) -> Result<()> {
-        self.check_above(real, mount)?;
+    fn use_on(&self, real: &Path, is_recursive: bool, mounts: &[Mount]) -> Result<()> {
+        let mount = mount_of(real, mounts);
+        self.check_above(real, &mount)?;
+        if self.is_worth_a_record(&mount) {
+            remember(&self.disk_record(&mount.point));
+        }
+        // Monitors bind the host's root, or a folder above the data root, to see whatever is mounted at the moment.
+        let data_root = disk::resolve(&self.data_root);
+        if !is_recursive || data_root.join("volumes").starts_with(real) {
+            return Ok(());
+        }
+        let real = real.components().as_path();
+        self.check_below(real, mounts)?;
+        for below in mounts {
+            let is_below = below.point.starts_with(real) && below.point != real;
+            if is_below && self.is_worth_a_record(below) {
+                remember_below(&self.disk_record(&below.point), real);
+            }
+        }
+        Ok(())
+    }
+
+    fn is_worth_a_record(&self, mount: &Mount) -> bool {
         let is_system = SYSTEM_FOLDERS
             .iter()
             .any(|dir| mount.point.starts_with(dir));
-        if !is_system && !is_temporary_type(mount) && !self.has_data_root(mount) {
-            remember(&self.disk_record(&mount.point));
-        }
-        Ok(())
+        !is_system && !is_temporary_type(mount) && !self.has_data_root(mount)
     }
 
     /// Looks for a remembered mount point between a path and the mount that has it now.
@@ -102,12 +129,32 @@ impl UsedStorage {
         for point in real.ancestors().take_while(|point| *point != mount.point) {
             let record = self.disk_record(point);
             if load(&record)?.is_some() {
-                return Err(Error::unavailable(format!(
-                    "cannot use {}, because {} is not mounted: mount it or, if that disk is gone on purpose, remove {}",
-                    real.display(),
-                    point.display(),
-                    record.display()
-                )));
+                return Err(missing_disk(real, point, &record));
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks for a disk that containers have seen below a folder. Removable media take their mount points along, and so leave no
+    /// stand-in.
+    fn check_below(&self, real: &Path, mounts: &[Mount]) -> Result<()> {
+        let source = real.to_string_lossy();
+        let mut points = vec![real.to_owned()];
+        while let Some(point) = points.pop() {
+            let folder = self.disk_folder(&point);
+            if !folder.is_dir() {
+                continue;
+            }
+            let record = self.disk_record(&point);
+            let was_seen = load(&record)?.is_some_and(|used| used.seen_from.contains(&*source));
+            let has_it = |mounts: &[Mount]| mounts.iter().any(|mount| mount.point == point);
+            // Opening the folder brings an automount back.
+            if was_seen && !has_it(mounts) && point.read_dir().is_ok() && !has_it(&host_mounts()?) {
+                return Err(missing_disk(real, &point, &record));
+            }
+            let what = format!("read {}", folder.display());
+            for entry in std::fs::read_dir(&folder).doing(&what)? {
+                points.push(point.join(entry.doing(&what)?.file_name()));
             }
         }
         Ok(())
@@ -124,12 +171,15 @@ impl UsedStorage {
 
     /// Checks the folder of a local volume that a container is about to use, and remembers it.
     pub fn use_volume(&self, name: &str, folder: &Path, is_named: bool) -> Result<()> {
-        check_complete(folder)?;
+        let real = disk::resolve(folder);
+        check_complete(&real)?;
         let mut is_lasting = true;
-        if !self.is_beside_data_root(folder) {
-            let real = disk::resolve(folder);
-            let mount = mount_of(&real)?;
-            self.use_on(&real, &mount)?;
+        // The folder of a volume with a device has the engine's own mount in it, which comes and goes.
+        let is_recursive = is_named && folder.ends_with("_data");
+        if is_recursive || !self.needs_no_record(&real) {
+            let mounts = host_mounts()?;
+            let mount = mount_of(&real, &mounts);
+            self.use_on(&real, is_recursive, &mounts)?;
             if !real.exists() {
                 return Err(missing_folder(&real));
             }
@@ -153,7 +203,11 @@ impl UsedStorage {
         if !has_options {
             return Err(lost_by_plugin(name, &record));
         }
-        save(&record, &Used { is_recreated: true })
+        let used = Used {
+            is_recreated: true,
+            ..Used::default()
+        };
+        save(&record, &used)
     }
 
     /// Checks the folder at which a plugin has mounted a volume, and remembers the volume.
@@ -161,11 +215,7 @@ impl UsedStorage {
         if let Some((record, used)) = self.volume(name)?
             && used.is_recreated
         {
-            let entries = std::fs::read_dir(folder).doing(format!("read {}", folder.display()))?;
-            if entries
-                .flatten()
-                .all(|entry| entry.file_name() == "lost+found")
-            {
+            if tree_copy::is_vacant(folder).doing(format!("read {}", folder.display()))? {
                 return Err(lost_by_plugin(name, &record));
             }
             return save(&record, &Used::default());
@@ -216,10 +266,12 @@ impl UsedStorage {
     }
 }
 
-fn check_complete(folder: &Path) -> Result<()> {
-    if !tree_copy::is_incomplete(folder) {
+/// Fails if a path is, or lies in, the half-made copy of a move.
+fn check_complete(real: &Path) -> Result<()> {
+    let mut folders = real.components().as_path().ancestors();
+    let Some(folder) = folders.find(|folder| tree_copy::is_incomplete(folder)) else {
         return Ok(());
-    }
+    };
     Err(Error::conflict(format!(
         "{} is a part of a move that has not finished: repeat the move or, to use it as it is, remove {} in it",
         folder.display(),
@@ -234,7 +286,7 @@ pub(crate) fn check_used_folder(folder: &Path) -> Result<()> {
     }
     check_mounted(folder)?;
     let real = disk::resolve(folder);
-    if is_temporary(&real, &mount_of(&real)?) {
+    if is_temporary(&real, &mount_of(&real, &host_mounts()?)) {
         return Ok(());
     }
     Err(missing_folder(&real))
@@ -250,15 +302,15 @@ fn is_temporary_type(mount: &Mount) -> bool {
     TEMPORARY_TYPES.contains(&mount.file_system.as_str())
 }
 
+fn host_mounts() -> Result<Vec<Mount>> {
+    disk::mounts("/proc/self").doing("read the host's mounts")
+}
+
 /// Returns the innermost mount that has a path without links.
-fn mount_of(real: &Path) -> Result<Mount> {
-    let mounts = disk::mounts("/proc/self").doing("read the host's mounts")?;
-    let above = mounts
-        .into_iter()
-        .filter(|mount| real.starts_with(&mount.point));
-    let innermost = above.max_by_key(|mount| mount.point.components().count());
+fn mount_of(real: &Path, mounts: &[Mount]) -> Mount {
+    let innermost = disk::innermost(mounts, real);
     // The table of a process in a chroot lacks its root.
-    Ok(innermost.unwrap_or_else(|| mount_at("/", "")))
+    innermost.cloned().unwrap_or_else(|| mount_at("/", ""))
 }
 
 fn mount_at(point: &str, file_system: &str) -> Mount {
@@ -296,6 +348,29 @@ fn remember(record: &Path) {
     }
 }
 
+/// Adds a folder to the record of a disk below it.
+fn remember_below(record: &Path, folder: &Path) {
+    let added = load(record).and_then(|used| {
+        let mut used = used.unwrap_or_default();
+        if used.seen_from.insert(folder.display().to_string()) {
+            save(record, &used)?;
+        }
+        Ok(())
+    });
+    if let Err(error) = added {
+        tracing::warn!(%error, "failed to remember a container's storage");
+    }
+}
+
+fn missing_disk(path: &Path, point: &Path, record: &Path) -> Error {
+    Error::unavailable(format!(
+        "cannot use {}, because {} is not mounted: mount it or, if that disk is gone on purpose, remove {}",
+        path.display(),
+        point.display(),
+        record.display()
+    ))
+}
+
 fn missing_folder(folder: &Path) -> Error {
     let folder = folder.display();
     Error::unavailable(format!(
@@ -318,23 +393,62 @@ mod tests {
     fn a_used_disk_is_needed_until_its_record_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         let used = UsedStorage::new(dir.path());
-        let root = mount_at("/", "ext4");
-        let films = Path::new("/mnt/nas/films");
-        used.use_on(films, &root).unwrap();
-        used.use_on(films, &mount_at("/mnt/nas", "tmpfs")).unwrap();
-        used.use_on(films, &root).unwrap();
+        let use_on = |source: &str, nas: Option<&str>| {
+            let mut mounts = vec![mount_at("/", "ext4")];
+            mounts.extend(nas.map(|file_system| mount_at("/mnt/nas", file_system)));
+            used.use_on(Path::new(source), false, &mounts)
+        };
+        let films = "/mnt/nas/films";
+        use_on(films, None).unwrap();
+        use_on(films, Some("tmpfs")).unwrap();
+        use_on(films, None).unwrap();
 
-        used.use_on(films, &mount_at("/mnt/nas", "nfs4")).unwrap();
+        use_on(films, Some("nfs4")).unwrap();
         let record = dir.path().join("used/disks/mnt/nas/disk.json");
-        for source in ["/mnt/nas", "/mnt/nas/films", "/mnt/nas/new"] {
-            let error = used.use_on(Path::new(source), &root).unwrap_err().message;
+        for source in ["/mnt/nas", films, "/mnt/nas/new"] {
+            let error = use_on(source, None).unwrap_err().message;
             assert!(error.contains("/mnt/nas is not mounted"), "{error}");
             assert!(error.ends_with(record.to_str().unwrap()), "{error}");
         }
-        used.use_on(Path::new("/mnt"), &root).unwrap();
-        used.use_on(Path::new("/mnt/nas2"), &root).unwrap();
+        use_on("/mnt", None).unwrap();
+        use_on("/mnt/nas2", None).unwrap();
         std::fs::remove_file(record).unwrap();
-        used.use_on(films, &root).unwrap();
+        use_on(films, None).unwrap();
+    }
+
+    #[test]
+    fn a_disk_below_a_folder_is_needed_while_its_mount_point_stands_in_for_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().canonicalize().unwrap();
+        let used = UsedStorage::new(&top.join("root"));
+        let media = top.join("media");
+        let films = media.join("video/films");
+        std::fs::create_dir_all(&films).unwrap();
+        let mounted = [mount_at(films.to_str().unwrap(), "xfs")];
+        used.use_on(&media, false, &mounted).unwrap();
+        used.use_on(&media, true, &[]).unwrap();
+
+        used.use_on(&media, true, &mounted).unwrap();
+        let error = used.use_on(&media, true, &[]).unwrap_err().message;
+        assert!(error.contains("video/films is not mounted"), "{error}");
+        used.use_on(&media, false, &[]).unwrap();
+        used.use_on(&top, true, &[]).unwrap();
+        used.use_on(&media.join("video"), true, &[]).unwrap();
+        std::fs::remove_dir(&films).unwrap();
+        used.use_on(&media, true, &[]).unwrap();
+    }
+
+    #[test]
+    fn no_folder_of_an_unfinished_move_is_used() {
+        let dir = tempfile::tempdir().unwrap();
+        let used = UsedStorage::new(&dir.path().join("root"));
+        let app = dir.path().join("app");
+        std::fs::create_dir_all(app.join("db")).unwrap();
+        std::fs::write(app.join(tree_copy::MARKER), "").unwrap();
+        for source in [app.clone(), app.join("db"), app.join("missing")] {
+            let error = used.use_path(&source, false).unwrap_err().message;
+            assert!(error.contains("app is a part of a move"), "{error}");
+        }
     }
 
     #[test]
