@@ -357,21 +357,30 @@ fn a_node_stays_while_a_service_needs_it() {
     h1.ok("docker node update --availability active h2");
     h1.ok("docker service rm proxy");
 
-    m2.ok("mkdir -p /rows/1 && touch /rows/1/first && echo row >/table");
+    m2.ok("mkdir -p /rows/1 /empty && touch /rows/1/first && echo row >/table");
+    // The machine's root is in memory, so an overlay stands for the disk.
+    m2.ok("mkdir /run/disk && mount -t overlay -o lowerdir=/rows:/srv disk /run/disk && ln -s /rows /run/link");
     for (name, folder) in [
         ("db", "/rows/1"),
         ("shards", "/rows/{{.Task.Slot}}"),
         ("file", "/table"),
-        ("system", "/run"),
+        ("disk", "/run/disk"),
+        ("link", "/run/link"),
+        ("unused", "/empty"),
+        ("unused-too", "/run"),
     ] {
         h1.ok(&format!("{create} --name {name} --replicas 0 --mount type=bind,src={folder},dst=/data busybox sleep 1d"));
     }
     let refusal = node(&leave, 1);
     assert!(refusal.contains("the data of db.1, shards.1 in /rows/1 would stay behind"));
-
     assert!(refusal.contains("the data of file.1 in /table would stay behind"));
-    assert!(!refusal.contains("system"));
-    h1.ok("docker service rm db shards file system");
+    assert!(!refusal.contains("unused"));
+    assert!(refusal.contains("disk may have data in /run/disk,"));
+    assert!(refusal.contains("link may have data in /run/link,"));
+    h1.ok("docker service rm db shards file disk link");
+    m2.ok("rmdir /empty && ln -s empty /empty");
+    assert!(node(&leave, 1).contains("cannot read /empty"));
+    m2.ok("rm /empty");
 
     h1.ok("docker service create -q --name logs --stop-signal KILL --constraint node.hostname==h1 --mount type=bind,src=/etc,dst=/data busybox sleep 1d");
     h1.ok("docker swarm update --task-history-limit 100");

@@ -2,6 +2,7 @@
 
 use lab::Host;
 
+use crate::common::background::Background;
 use crate::common::swarm::{CREATE_SERVICE, node_id, swarm_join, task_on, wait_for_replicas};
 use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
 
@@ -278,5 +279,60 @@ fn a_volume_that_was_left_empty_ties_nothing_and_replicas_share_theirs() {
         h1.ok("docker ps --format '{{.Names}}' | cut -d. -f1")
     });
     wait_for_replicas(60, &h1, "site", "0/3");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_volume_that_is_bound_to_a_share_fails_over_to_a_node_that_has_never_had_it() {
+    if skip_on_docker("Docker knows nothing of a task's volumes") {
+        return;
+    }
+    let lab = TestLab::swarm(&[2]);
+    let [h1, h2] = lab.hosts();
+    let dir = h1.dir().display().to_string();
+    h1.ok(&format!("mkdir -p {dir}/files/app {dir}/nas"));
+    let server = format!("bindfs -f -o subtype=sshfs {dir}/files {dir}/nas");
+    let server = Background::start(&h1, &server);
+    wait_until(5, "the file server answers", || {
+        h1.sh(&format!("ls -d {dir}/nas/app")).status == 0
+    });
+    let options = format!("volume-opt=type=none,volume-opt=o=bind,volume-opt=device={dir}/nas/app");
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name db --constraint node.hostname==h2 --mount src=data,dst=/data,{options} {DATABASE}"
+    ));
+    wait_for_replicas(60, &h1, "db", "1/1");
+    h1.ok("docker service update -d --constraint-rm node.hostname==h2 db");
+    h1.ok("docker node update --availability drain h2");
+    eventually_eq(90, "open close open".to_owned(), || {
+        h1.ok(&format!("xargs -a {dir}/files/app/log"))
+    });
+    assert_eq!(h2.ok("docker ps -q"), "");
+    h1.ok("docker service rm db");
+    eventually_eq(60, String::new(), || h1.ok("docker ps -aq"));
+    h1.ok(&format!("umount {dir}/nas"));
+    drop(server);
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_volume_that_is_named_after_its_host_outlasts_a_new_host_name() {
+    if skip_on_docker("the lab's dockerd keeps its name") {
+        return;
+    }
+    let lab = TestLab::swarm(&[1]);
+    let [h1] = lab.hosts();
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name db --mount 'src=db-{{{{.Node.Hostname}}}},dst=/data' {DATABASE}"
+    ));
+    wait_for_replicas(60, &h1, "db", "1/1");
+    let daemon = h1.daemon_pid().unwrap();
+    h1.ok(&format!("nsenter -t {daemon} -u hostname renamed"));
+    h1.ok("docker service rm db");
+    eventually_eq(60, String::new(), || h1.ok("docker ps -aq"));
+    h1.ok(&format!("nsenter -t {daemon} -u hostname h1"));
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name next --mount src=db-h1,dst=/data {DATABASE}"
+    ));
+    eventually_eq(60, "open close open".to_owned(), || log(&h1, "db-h1"));
     lab.assert_clean();
 }

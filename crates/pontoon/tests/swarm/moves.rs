@@ -82,6 +82,47 @@ fn a_database_moves_with_all_that_its_files_have() {
     lab.assert_clean();
 }
 
+#[lab::test(full)]
+fn a_move_misses_no_linked_folder_and_carries_no_disk_away() {
+    if skip_on_docker("Docker cannot move volumes") {
+        return;
+    }
+    let lab = TestLab::swarm(&[2]);
+    let [h1, h2] = lab.hosts();
+    // The hosts' own folders are in `/run`, which ties no task.
+    let outside = tempfile::tempdir().unwrap();
+    let dir = outside.path().display();
+    let create = format!("{CREATE_SERVICE} --stop-signal KILL --constraint node.hostname==h2");
+    h2.ok(&format!(
+        "mkdir {dir}/app {dir}/big && touch {dir}/big/rows && ln -s {dir}/big {dir}/app/db"
+    ));
+    h1.ok(&format!(
+        "{create} --name app --mount type=bind,src={dir}/app,dst=/app --mount type=bind,src={dir}/app/db,dst=/db busybox sleep 1d"
+    ));
+    wait_for_replicas(60, &h1, "app", "1/1");
+    h1.ok("docker service update -d --constraint-rm node.hostname==h2 app");
+    let refusal = h1.sh(&pontoon("swarm move app --to h1")).stderr;
+    assert!(
+        refusal.contains("outside the folder that moves"),
+        "{refusal}"
+    );
+
+    h1.ok("docker volume create data");
+    let old = folder(&h1);
+    h1.ok(&format!(
+        "{create} --name db --mount src=data,dst=/data busybox sh -c 'touch /data/new; sleep 1d'"
+    ));
+    wait_for_replicas(60, &h1, "db", "1/1");
+    h1.ok("docker service update -d --constraint-rm node.hostname==h2 db");
+    h1.ok(&format!("mount -t tmpfs disk {old} && touch {old}/old"));
+    let refusal = h1.sh(&pontoon("swarm move db --to h1")).stderr;
+    assert!(refusal.contains("unmount it first"), "{refusal}");
+    h1.ok(&format!("test -e {old}/old && umount {old}"));
+    h1.ok(&pontoon("swarm move db --to h1"));
+    h1.ok(&format!("test -e {old}/new"));
+    lab.assert_clean();
+}
+
 /// Starts a move to h3, and calls `mishap` with the command's process when the tasks are told to stop. Returns whether it succeeds.
 fn move_with(h1: &Host, mishap: impl FnOnce(&mut std::process::Child)) -> bool {
     let mut command = h1.command(&binary().to_string_lossy());

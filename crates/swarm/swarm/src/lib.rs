@@ -55,5 +55,5 @@ mod tls;
 
 pub use allocator::host_networks;
 pub use ext::{REQUESTED_DRIVER_LABEL, holds_network, task_name};
-pub use orchestrator::{assess_leaving, is_up_to_date};
+pub use orchestrator::{Survey, assess_leaving, is_up_to_date, written_folders};
 pub use scheduler::standalone;

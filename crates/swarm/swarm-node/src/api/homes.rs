@@ -128,7 +128,7 @@ impl Cluster {
                 Some(Finding::Empty) if holding.users.is_empty() && place.is_folder() => continue,
                 Some(Finding::Missing | Finding::Empty) => Some(false),
                 Some(Finding::Data { .. }) => Some(true),
-                Some(Finding::Hidden) => None,
+                Some(Finding::Device | Finding::Plugin) => None,
                 None => listed.get(&node).and_then(|own| own.get(&place).copied()),
             };
             copies.push(VolumeCopy {

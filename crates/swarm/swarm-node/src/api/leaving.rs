@@ -30,7 +30,15 @@ impl Cluster {
                     .await?;
             }
         }
-        let copies = self.volume_copies().await?;
-        Ok(swarm::assess_leaving(&view, &ids, Some(&copies)))
+        let question = Question::Places {
+            places: swarm::written_folders(&view).into_iter().collect(),
+            wants_digests: false,
+        };
+        let mut survey = swarm::Survey::default();
+        for (node, found) in self.ask(ids.clone(), &question, LONG_WAIT).await? {
+            survey.folders.insert(node, found.unwrap_or_default());
+        }
+        survey.copies = self.volume_copies().await?;
+        Ok(swarm::assess_leaving(&view, &ids, Some(&survey)))
     }
 }

@@ -84,7 +84,8 @@ impl Entries {
 
     pub fn is_claimed_by_service(&self, place: &str) -> bool {
         let mut claims = self.claims.iter();
-        claims.any(|claim| claim.place == place && !claim.writer.ends_with(".0"))
+        let is_job = |claim: &Claim| claim.writer.ends_with(".0");
+        claims.any(|claim| claim.place == place && !is_job(claim))
     }
 
     /// Lists the volumes that a slot's next task gets.

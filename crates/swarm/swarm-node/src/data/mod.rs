@@ -7,6 +7,9 @@ mod transfer;
 
 pub use self::ledger::{Claim, ImageVolume, Ledger};
 pub use self::storage::{
-    Storage, examine, identity, is_on_share, is_vacant, locate, within_deadline,
+    Storage, check_inside, examine, identity, is_on_share, is_vacant, locate, locate_by_options,
+    within_deadline,
 };
-pub use self::transfer::{Parcel, Pass, Receipt, check_closed, not_movable, receive, send};
+pub use self::transfer::{
+    Parcel, Pass, Receipt, TASK_LABEL, check_closed, not_movable, receive, send,
+};

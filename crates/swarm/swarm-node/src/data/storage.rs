@@ -8,23 +8,20 @@ use std::time::Duration;
 use engine::Engine;
 use engine_types::{Error, Result};
 use futures_util::future::join_all;
-use swarm::homes::{Finding, Place};
+use swarm::homes::{Finding, Place, is_shared_file_system, is_without_data};
 use tokio::time::timeout;
 
 use super::blocking::blocking;
 
 /// A file server or a plugin may not answer.
 const DEADLINE: Duration = Duration::from_secs(2);
-/// File systems that several hosts can mount at once. Any other one counts as this node's.
-const SHARED: &str = "afs beegfs ceph cifs fuse.ceph fuse.ceph-fuse fuse.gcsfuse fuse.geesefs fuse.glusterfs fuse.juicefs \
-                      fuse.lizardfs fuse.mfs fuse.moosefs fuse.rclone fuse.s3fs fuse.seaweedfs fuse.sshfs gfs2 glusterfs gpfs \
-                      lustre nfs nfs4 ocfs2 smb3";
+const TMPFS_MAGIC: i128 = 0x0102_1994;
 
 #[derive(Debug, PartialEq)]
 pub enum Storage {
     /// No volume has this name.
     Missing,
-    /// The data is not this node's, or it is a socket or a device.
+    /// The data is not this node's, or it is a socket, a device or a system folder in memory.
     Share,
     /// A volume in the data root.
     Volume(PathBuf),
@@ -39,10 +36,6 @@ pub enum Storage {
 pub async fn within_deadline<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let result = timeout(DEADLINE, work).await;
     result.map_err(|_| Error::unavailable("the storage does not answer"))?
-}
-
-fn is_shared(file_system: &str) -> bool {
-    SHARED.split(' ').any(|shared| shared == file_system)
 }
 
 /// Fails if the data would only seem to be missing or empty, because its disk is.
@@ -62,15 +55,22 @@ pub async fn locate(engine: &Engine, name: &str) -> Result<Storage> {
         });
     }
     let options = volume.options.unwrap_or_default();
-    let option = |name: &str| options.get(name).map_or("", String::as_str);
     if options.is_empty() {
-        Ok(Storage::Volume(volume.mountpoint.into()))
-    } else if is_shared(option("type")) || option("type") == "tmpfs" {
+        return Ok(Storage::Volume(volume.mountpoint.into()));
+    }
+    locate_by_options(engine, &options).await
+}
+
+/// Tells what a local volume with these options mounts.
+pub async fn locate_by_options(
+    engine: &Engine,
+    options: &BTreeMap<String, String>,
+) -> Result<Storage> {
+    let option = |name: &str| options.get(name).map_or("", String::as_str);
+    let mut words = option("o").split(',');
+    if is_shared_file_system(option("type")) || option("type") == "tmpfs" {
         Ok(Storage::Share)
-    } else if option("o")
-        .split(',')
-        .any(|word| matches!(word, "bind" | "rbind"))
-    {
+    } else if words.any(|word| matches!(word, "bind" | "rbind")) {
         locate_folder(engine, option("device")).await
     } else {
         Ok(Storage::Device)
@@ -78,6 +78,7 @@ pub async fn locate(engine: &Engine, name: &str) -> Result<Storage> {
 }
 
 async fn locate_folder(engine: &Engine, path: &str) -> Result<Storage> {
+    let is_system = is_without_data(path);
     let path = PathBuf::from(path);
     if is_on_share(&path).await? {
         return Ok(Storage::Share);
@@ -87,7 +88,7 @@ async fn locate_folder(engine: &Engine, path: &str) -> Result<Storage> {
         let is_special = path
             .metadata()
             .is_ok_and(|own| !own.is_dir() && !own.is_file());
-        Ok(if is_special {
+        Ok(if is_special || is_system && is_in_memory(&path) {
             Storage::Share
         } else {
             Storage::Folder(path)
@@ -96,14 +97,22 @@ async fn locate_folder(engine: &Engine, path: &str) -> Result<Storage> {
     .await
 }
 
+/// Whether a path leads to a tmpfs in a system folder, or to one of the kernel's file systems, which have no blocks.
+fn is_in_memory(path: &Path) -> bool {
+    let real = disk::resolve(path);
+    let is_memory = |system: rustix::fs::StatFs| {
+        system.f_blocks == 0 || i128::from(system.f_type) == TMPFS_MAGIC
+    };
+    is_without_data(&real.to_string_lossy()) && rustix::fs::statfs(&real).is_ok_and(is_memory)
+}
+
 pub async fn is_on_share(path: &Path) -> Result<bool> {
     let path = path.to_owned();
     blocking(move || {
         let mounts = disk::mounts("/proc/self")?;
         let is_on_one = |path: &Path| {
-            let above = mounts.iter().filter(|mount| path.starts_with(&mount.point));
-            let innermost = above.max_by_key(|mount| mount.point.components().count());
-            innermost.is_some_and(|mount| is_shared(&mount.file_system))
+            let mount = disk::innermost(&mounts, path);
+            mount.is_some_and(|mount| is_shared_file_system(&mount.file_system))
         };
         // Following the links of a path on a share would wait for its server.
         Ok(is_on_one(&path) || is_on_one(&disk::resolve(&path)))
@@ -114,6 +123,22 @@ pub async fn is_on_share(path: &Path) -> Result<bool> {
 pub async fn is_vacant(path: &Path) -> Result<bool> {
     let path = path.to_owned();
     blocking(move || tree_copy::is_vacant(&path)).await
+}
+
+/// Fails if a link leads `inner` out of the folder `outer`, so that a copy of that folder would lack its data.
+pub async fn check_inside(inner: PathBuf, outer: PathBuf) -> Result<()> {
+    blocking(move || {
+        let real = disk::resolve(&inner);
+        if real.starts_with(disk::resolve(&outer)) {
+            return Ok(());
+        }
+        Err(std::io::Error::other(format!(
+            "{} leads to {}, outside the folder that moves: mount it by that path",
+            inner.display(),
+            real.components().as_path().display()
+        )))
+    })
+    .await
 }
 
 /// Returns numbers that change when another folder takes the place of this one.
@@ -139,7 +164,8 @@ async fn find(engine: &Engine, place: &Place, wants_digest: bool) -> Result<Find
     let path = match locate(engine, place.name()).await? {
         Storage::Missing => return Ok(Finding::Missing),
         Storage::Share => return Ok(Finding::Share),
-        Storage::Device | Storage::Plugin => return Ok(Finding::Hidden),
+        Storage::Device => return Ok(Finding::Device),
+        Storage::Plugin => return Ok(Finding::Plugin),
         Storage::Volume(path) | Storage::Folder(path) => path,
     };
     if is_vacant(&path).await? {

@@ -26,7 +26,7 @@ use super::ledger::{ImageVolume, Ledger};
 use super::storage::{Storage, is_vacant, locate};
 
 const CHUNK: usize = 256 << 10;
-const TASK_LABEL: &str = "com.docker.swarm.task.id";
+pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
 #[derive(Clone, Copy, PartialEq)]
 #[repr(u8)]
@@ -197,7 +197,8 @@ pub async fn receive(
     }
     let opened = async {
         let path = path_of(&name, locate(engine, &name).await?)?;
-        blocking(move || tree_copy::Receiver::open(&path)).await
+        engine.check_mounted(&path).await?;
+        blocking(move || tree_copy::Receiver::open(&without_links(&path))).await
     };
     let opened = opened.await;
     let stream = StreamReader::new(stream.into_data_stream().map_err(io::Error::other));
@@ -259,9 +260,14 @@ async fn make_room(engine: &Engine, parcel: &Parcel) -> Result<Option<String>> {
     if !parcel.has_old_copy {
         return Err(Error::conflict(refusal));
     }
-    let aside = format!("{shown}{suffix}");
-    let new = PathBuf::from(&aside);
-    let renamed = blocking(move || disk::rename(&path, &new, disk::Survives::PowerCut)).await;
+    // A link stays, so that the new copy is on the same disk as the old one.
+    let real = blocking(move || Ok(without_links(&path))).await?;
+    let aside = format!("{}{suffix}", real.display());
+    let renamed = engine.folder_rename(&real, Path::new(&aside)).await;
     renamed.map_err(|error| Error::conflict(format!("{refusal} ({error})")))?;
     Ok(Some(aside))
+}
+
+fn without_links(path: &Path) -> PathBuf {
+    disk::resolve(path).components().collect()
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use engine_types::container::{InspectResponse, Mount, VolumeOptions};
+use engine_types::id::is_id;
 use engine_types::{Error, ErrorKind, Result};
 use swarm::agent::TaskError;
 use swarm::homes::{self, IMAGE_VOLUMES, Marks, Mounted};
@@ -87,7 +88,7 @@ impl TaskData {
             let is_marked = marks.generations.contains_key(&mount.place);
             let is_share = marks.shares.contains(&mount.place);
             let mut is_expected = expected.contains(&&*name);
-            if !is_marked && !is_share && !is_expected {
+            if !is_marked && !is_share && !is_expected || mount.has_shared_propagation {
                 continue;
             }
             // A reader or a job would create the volume, and its service would then take that for its own.
@@ -95,9 +96,13 @@ impl TaskData {
                 let ledger = self.context.ledger.read().await.map_err(temporary)?;
                 is_expected |= ledger.is_claimed_by_service(&name);
             }
-            let storage = within_deadline(data::locate(engine, &name))
+            let mut storage = within_deadline(data::locate(engine, &name))
                 .await
                 .map_err(temporary)?;
+            if is_share && storage == Storage::Missing {
+                let located = within_deadline(self.locate_new_volume(&mount, &name)).await;
+                storage = located.map_err(temporary)?;
+            }
             let is_absent = match &storage {
                 Storage::Missing => true,
                 Storage::Volume(path) | Storage::Folder(path) => {
@@ -107,7 +112,8 @@ impl TaskData {
             };
             if is_absent && is_share {
                 return Err(TaskError::Fatal(format!(
-                    "{name} is a share on other nodes, but is empty or missing on this one: mount it here too"
+                    "{name} is a share on other nodes, but is empty or missing on this one: mount it here too or, \
+                     to go on without the share, put a file into it"
                 )));
             }
             if is_absent && is_expected {
@@ -118,6 +124,24 @@ impl TaskData {
             }
         }
         Ok(())
+    }
+
+    /// Tells what the task will get for a volume that this node has never had: a plugin's volume, or what its options mount.
+    async fn locate_new_volume(&self, mount: &Mounted, name: &str) -> Result<Storage> {
+        let engine = &self.context.engine;
+        match engine.volume(name).await {
+            Ok(_) => return Ok(Storage::Plugin),
+            Err(error) if error.kind != ErrorKind::NotFound => return Err(error),
+            Err(_) => {}
+        }
+        let spec = expanded_spec(&self.task).map_or_default(|spec| spec.mounts);
+        let own = spec.into_iter().nth(mount.index);
+        match own.and_then(|own| own.volume_options?.driver_config) {
+            Some(driver) if !driver.options.is_empty() => {
+                data::locate_by_options(engine, &driver.options).await
+            }
+            _ => Ok(Storage::Missing),
+        }
     }
 
     /// Adds the volumes that the slot's last task had for an image's `VOLUME`, or for a mount without a source.
@@ -156,7 +180,8 @@ impl TaskData {
     /// Lists the volumes of a container that the service's spec does not name.
     fn unnamed_volumes(&self, container: &InspectResponse) -> Vec<ImageVolume> {
         let mut points = Vec::from_iter(container.mounts.iter().flatten());
-        points.retain(|point| point.r#type == "volume");
+        // A name with a template may expand differently by now, as after a change of the host's name.
+        points.retain(|point| point.r#type == "volume" && is_id(&point.name));
         if points.is_empty() {
             return Vec::new();
         }
@@ -175,15 +200,7 @@ impl TaskData {
 
     /// Lists those of them that are for the slot's next task.
     fn image_volumes(&self, container: &InspectResponse) -> Vec<ImageVolume> {
-        let labels = self
-            .task
-            .service_annotations
-            .as_ref()
-            .map(|own| &own.labels);
-        let is_free = labels
-            .and_then(|labels| labels.get(homes::LABEL))
-            .is_some_and(|own| own == "false");
-        if is_free || self.task.job_iteration.is_some() {
+        if homes::has_opted_out(&self.task) || self.task.job_iteration.is_some() {
             return Vec::new();
         }
         let mut volumes = self.unnamed_volumes(container);

@@ -6,8 +6,7 @@ use engine::Engine;
 use engine_types::{ErrorKind, Filters, Result};
 
 use super::secret_files::SecretFiles;
-
-const TASK_LABEL: &str = "com.docker.swarm.task.id";
+use crate::data::TASK_LABEL;
 
 /// Removes their containers and secrets, as the agent does when a node leaves. Their volumes stay.
 pub async fn remove(engine: &Engine, exec_root: &Path) -> Result<()> {

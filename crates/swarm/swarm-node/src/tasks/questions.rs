@@ -40,6 +40,11 @@ pub enum Question {
     IsClosed {
         name: String,
     },
+    /// Fails if a link leads a path out of the folder that seems to contain it.
+    IsInside {
+        inner: String,
+        outer: String,
+    },
     /// Tells the node that data has moved from it or to it.
     Moved {
         claims: Vec<Claim>,
@@ -117,6 +122,9 @@ pub async fn answer(context: &NodeContext, question: &str) -> Vec<u8> {
         }
         Ok(Question::AllImageVolumes) => json(all_image_volumes(context).await),
         Ok(Question::IsClosed { name }) => json(data::check_closed(&context.engine, &name).await),
+        Ok(Question::IsInside { inner, outer }) => {
+            json(data::check_inside(inner.into(), outer.into()).await)
+        }
         Ok(Question::Moved { claims }) => json(
             context
                 .ledger

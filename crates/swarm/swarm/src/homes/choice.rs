@@ -13,6 +13,7 @@ use super::marks::Marks;
 use super::moving::{Move, Phase};
 use super::places::{self, Mounted, Place};
 use super::record::{self, DataCopy, Kind, User};
+use super::restore;
 use super::spec::{is_tied, node_filter, per_node, spreads, width};
 use crate::ext::{NodeExt as _, ServiceExt as _, TaskExt as _};
 
@@ -25,6 +26,15 @@ pub(crate) enum Home<'a> {
     Moving(String),
     /// Several nodes have copies that could be meant, or each has a part.
     Unclear(BTreeSet<&'a str>),
+}
+
+/// Orders copies by their users. The first field counts most.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    still_writes: bool,
+    is_replica: bool,
+    has_same_slot: bool,
+    slot: Reverse<u64>,
 }
 
 type Copies<'a> = Rc<Vec<(&'a str, DataCopy)>>;
@@ -114,7 +124,7 @@ impl<'a> Atlas<'a> {
             mounts.retain(|mount| !mount.is_read_only);
         }
         let user = User::of(task);
-        // A backup may read a part of a service's folder. Other tasks have their own reasons to mount a file in it.
+        // A backup may mount a part of a service's folder, or a folder above it. A task with replicas or with data of its own is no backup.
         let has_claim = |mount: &Mounted| {
             self.copies(&mount.place)
                 .iter()
@@ -124,6 +134,10 @@ impl<'a> Atlas<'a> {
         for mut mount in mounts {
             if user.is_job() || mount.is_read_only && may_be_backup {
                 mount.place = self.enclosing(&mount.place);
+                for inner in self.enclosed(spec, &mount) {
+                    let nodes = self.choose(spec, &user, &inner);
+                    holders.extend(nodes.into_iter().map(|node| (inner.place.clone(), node)));
+                }
             }
             let nodes = self.choose(spec, &user, &mount);
             holders.extend(nodes.into_iter().map(|node| (mount.place.clone(), node)));
@@ -136,6 +150,31 @@ impl<'a> Atlas<'a> {
         let has_service = |place: &Place| self.copies(place).iter().any(|(_, c)| c.has_service());
         let mut folders = std::iter::successors(Some(place.clone()), Place::parent);
         folders.find(has_service).unwrap_or_else(|| place.clone())
+    }
+
+    /// Returns a mount for each folder in this one in which a service keeps data, on a node that the spec admits. Returns none if a
+    /// service writes to the folder itself.
+    fn enclosed(&self, spec: &pb::ServiceSpec, mount: &Mounted) -> Vec<Mounted> {
+        let own = self.copies(&mount.place);
+        if own.iter().any(|(_, copy)| copy.has_service()) {
+            return Vec::new();
+        }
+        let admits = node_filter(spec);
+        let is_admitted = |id: &str| self.state.nodes.get(id).is_none_or(|node| admits(node));
+        let is_in_use = |copy: &DataCopy| copy.users.iter().any(|user| user.is_present(self.state));
+        let mut inner = record::places_in(self.state, &mount.place);
+        inner.retain(|place| {
+            let copies = self.copies(place);
+            copies
+                .iter()
+                .any(|(node, copy)| is_in_use(copy) && is_admitted(node))
+        });
+        let as_mount = |place| Mounted {
+            place,
+            is_read_only: true,
+            ..mount.clone()
+        };
+        inner.into_iter().map(as_mount).collect()
     }
 
     /// A replica returns to the copy that it has written to. Any other task joins the copy that is in use.
@@ -177,16 +216,12 @@ impl<'a> Atlas<'a> {
         } else {
             copies.retain(|(_, copy)| copy.has_service() || copy.users.contains(user));
         }
-        // A present replica counts most, then one with the same number, then the first one.
         let rank = |copy: &DataCopy| {
-            let ranks = copy.users.iter().map(|other| {
-                let is_twin = other.slot == user.slot.max(1);
-                (
-                    other.writes(state, &mount.place),
-                    !other.is_job(),
-                    is_twin,
-                    Reverse(other.slot),
-                )
+            let ranks = copy.users.iter().map(|other| Rank {
+                still_writes: other.writes(state, &mount.place),
+                is_replica: !other.is_job(),
+                has_same_slot: other.slot == user.slot.max(1),
+                slot: Reverse(other.slot),
             });
             ranks.max()
         };
@@ -194,11 +229,42 @@ impl<'a> Atlas<'a> {
             let best = copies.iter().map(|(_, copy)| rank(copy)).max();
             copies.retain(|(_, copy)| Some(rank(copy)) == best);
         }
-        // Each of the next replicas takes another one.
+        // Replicas with a copy each need no choice: this one takes the first, and the next replica finds that claimed.
         if has_own_copy {
             copies.truncate(1);
         }
         copies.into_iter().map(|(node, _)| *node).collect()
+    }
+
+    /// Returns a plugin's volume that another task is the first to mount on `node`. Only then can the node tell if it is a share.
+    pub fn untried_volume(&self, task: &pb::Task, node: &str) -> Option<Place> {
+        let user = User::of(task);
+        let is_untried = |mount: &Mounted| {
+            let copies = self.copies(&mount.place);
+            let mut here = copies.iter().filter(|(holder, _)| *holder == node);
+            if !here.any(|(_, copy)| copy.kind != Kind::Local && !copy.users.contains(&user)) {
+                return false;
+            }
+            let mut writers = Vec::from_iter(self.state.node_tasks(node));
+            writers.retain(|other| places::written(other).contains(&mount.place));
+            writers.iter().any(|other| other.should_run())
+                && writers
+                    .iter()
+                    .all(|other| other.observed() < pb::TaskState::Running)
+        };
+        let mut mounts = places::local(task).into_iter();
+        let found = mounts.find(|own| own.storage == places::Storage::Plugin && is_untried(own));
+        found.map(|mount| mount.place)
+    }
+
+    /// Returns a node that restored managers have yet to hear from, if their backup knows none of the task's data.
+    pub fn unheard_node(&self, task: &pb::Task) -> Option<&'a str> {
+        let service = self.state.services.get(&task.service_id)?;
+        let node = restore::awaited_by_service(self.state, service)?;
+        let mounts = places::local(task);
+        let is_unknown = mounts.iter().all(|own| self.copies(&own.place).is_empty());
+        let writes = mounts.iter().any(|own| !own.is_read_only);
+        (is_unknown && writes && self.spec(task).is_some_and(is_tied)).then_some(node)
     }
 
     /// Returns the node that keeps the slot's volumes for an image's `VOLUME`. The task goes there if it can.
@@ -305,7 +371,8 @@ pub fn used_folders<'a>(state: &'a State, path: &str) -> Vec<&'a str> {
     used_copies(state, Atlas::new(state).enclosing(&Place::new(path)).name())
 }
 
-/// Whether the task stays with a home that is down or has not taken it, or may be kept from a node by an outdated copy.
+/// Whether the task stays with a home that is down or has not taken it, may be kept from a node by an outdated copy, or
+/// waits for a node's report.
 pub fn is_waiting(state: &State, task: &pb::Task) -> bool {
     let node = state.nodes.get(&task.node_id);
     let is_down = node.is_some_and(|node| node.state() == pb::node_status::State::Down);
@@ -316,7 +383,10 @@ pub fn is_waiting(state: &State, task: &pb::Task) -> bool {
     let atlas = Atlas::new(state);
     match atlas.home(task) {
         Home::On(_) | Home::Unclear(_) => true,
-        Home::Unplaced => is_pending && !atlas.outdated_nodes(task).is_empty(),
+        Home::Unplaced if !is_pending => false,
+        Home::Unplaced => {
+            !atlas.outdated_nodes(task).is_empty() || atlas.unheard_node(task).is_some()
+        }
         Home::Moving(_) => false,
     }
 }

@@ -14,7 +14,7 @@ use super::moving::Move;
 use super::places::{self, Mounted, Place, Storage};
 use super::record::{self, Kind, User};
 use super::release::end_release;
-use super::spec::{label, width};
+use super::spec::{has_opted_out, label, width};
 use crate::ext::{NodeExt as _, TaskExt as _};
 use crate::pass::{Pass, time};
 
@@ -52,7 +52,7 @@ fn unclaimed(atlas: &Atlas, task: &pb::Task) -> Vec<Mounted> {
         let is_local = match here.map(|(_, copy)| copy.kind) {
             Some(Kind::Local) => true,
             Some(Kind::Share) => false,
-            _ => mount.storage == Storage::Node && !atlas.is_share(&mount.place),
+            _ => !atlas.is_share(&mount.place),
         };
         !mount.is_read_only && is_local && here.is_none_or(|(_, copy)| !copy.users.contains(&user))
     });
@@ -78,9 +78,8 @@ fn marks(atlas: &Atlas, claimed: &State, task: &pb::Task) -> Marks {
             marks.unplaced.insert(mount.place);
         }
     }
-    let is_free = label(task.service_annotations.as_ref()) == Some(false);
     marks.has_image_volumes =
-        !is_free && image_volumes::node_of(claimed, task) == Some(&task.node_id);
+        !has_opted_out(task) && image_volumes::node_of(claimed, task) == Some(&task.node_id);
     marks
 }
 

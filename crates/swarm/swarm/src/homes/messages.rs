@@ -13,6 +13,7 @@ use super::places::{self, Mounted, Storage};
 use super::record::{User, node_name};
 use super::spec::{
     LABEL, WRITERS, has_many_writers, is_job, is_tied, label, node_filter, spreads, width,
+    with_spec,
 };
 use super::writers::precedes;
 use crate::ext::{NodeExt as _, ServiceExt as _, TaskExt as _};
@@ -84,7 +85,8 @@ pub(crate) fn waiting_text(atlas: &Atlas, task: &pb::Task, home: &Home, obstacle
             let parts = holders.iter().take(5);
             let parts = parts.map(|(place, id)| format!("{place} on {}", node_name(state, id)));
             return format!(
-                "waits because its volumes are on different nodes ({}); `{mover}` brings them together",
+                "waits because its volumes are on different nodes ({}); `{mover}` brings them together, and \
+                 `{release} --to NODE` goes on with that node's part",
                 Vec::from_iter(parts).join(", ")
             );
         }
@@ -143,13 +145,6 @@ fn written_on_node(atlas: &Atlas, service: &pb::Service) -> Vec<Mounted> {
         !mount.is_read_only && mount.storage == Storage::Node && !atlas.is_share(&mount.place)
     });
     mounts
-}
-
-fn with_spec(spec: &pb::ServiceSpec) -> pb::Service {
-    pb::Service {
-        spec: Some(spec.clone()),
-        ..Default::default()
-    }
 }
 
 /// Refuses more replicas that write to one volume than its node could ever run.

@@ -75,13 +75,23 @@ pub fn plan(
         idle_copies: BTreeMap::new(),
         old_copies: BTreeSet::new(),
     };
+    let holders = |task: &pb::Task| {
+        let mut holders = atlas.holders(task);
+        // A backup of the folder above several services does not make them move together.
+        if task.service_id != service.id {
+            let mounts = places::local(task);
+            holders.retain(|(place, _)| mounts.iter().any(|own| own.place.is_within(place)));
+        }
+        holders
+    };
     while !open.is_empty() {
         for task in open {
-            plan.add(&atlas, task)?;
+            let holders = holders(&task);
+            plan.add(&atlas, task, &holders)?;
         }
         let shares_data = |task: &mut pb::Task| {
             let is_concerned = places::writes_data(task) || atlas.spec(task).is_some_and(is_tied);
-            let mut holders = atlas.holders(task).into_iter();
+            let mut holders = holders(task).into_iter();
             is_concerned && holders.any(|(place, node)| plan.record.takes(node, &place))
         };
         open = others.extract_if(.., shares_data).collect();
@@ -90,7 +100,12 @@ pub fn plan(
 }
 
 impl Plan {
-    fn add(&mut self, atlas: &Atlas, task: pb::Task) -> Result<(), String> {
+    fn add(
+        &mut self,
+        atlas: &Atlas,
+        task: pb::Task,
+        holders: &BTreeSet<(Place, &str)>,
+    ) -> Result<(), String> {
         let state = atlas.state;
         let user = User::of(&task);
         let service = &user.service;
@@ -100,7 +115,6 @@ impl Plan {
             ));
         }
         let to = self.record.to.clone();
-        let holders = atlas.holders(&task);
         for (place, node) in holders.iter().filter(|(_, node)| *node != to) {
             if holders.iter().filter(|(other, _)| other == place).count() > 1 {
                 return Err(format!(

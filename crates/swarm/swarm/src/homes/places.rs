@@ -5,12 +5,17 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use swarm_wire::pb;
+use swarm_wire::pb::mount::bind_options::Propagation;
 
 use super::spec::{is_job, label};
 use crate::template;
 
 /// No path is longer.
 const MAX_NAME: usize = 4096;
+/// File systems that several hosts can mount at once. Any other one counts as this node's.
+const SHARED: &str = "afs beegfs ceph cifs fuse.ceph fuse.ceph-fuse fuse.gcsfuse fuse.geesefs fuse.glusterfs fuse.juicefs \
+                      fuse.lizardfs fuse.mfs fuse.moosefs fuse.rclone fuse.s3fs fuse.seaweedfs fuse.sshfs gfs2 glusterfs gpfs \
+                      lustre nfs nfs4 ocfs2 smb3";
 
 /// The name of a volume, or the path of a folder or file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -68,11 +73,14 @@ pub(super) enum Storage {
     Share,
 }
 
+#[derive(Clone)]
 pub struct Mounted {
     pub place: Place,
     /// Its position among the mounts of the spec.
     pub index: usize,
     pub is_read_only: bool,
+    /// The task may be the one that mounts a file system there.
+    pub has_shared_propagation: bool,
     /// All slots of the service use this name.
     pub(super) is_common: bool,
     pub(super) storage: Storage,
@@ -117,10 +125,14 @@ fn storage(task: &pb::Task, mount: &pb::Mount) -> Option<Storage> {
         driver.options.get("type").map(String::as_str),
     ) {
         ("" | "local", Some("tmpfs")) => None,
-        ("" | "local", Some("nfs" | "nfs4" | "cifs" | "ceph")) => Some(Storage::Share),
+        ("" | "local", Some(kind)) if is_shared_file_system(kind) => Some(Storage::Share),
         ("" | "local", _) => Some(Storage::Node),
         _ => Some(Storage::Plugin),
     }
+}
+
+pub fn is_shared_file_system(name: &str) -> bool {
+    SHARED.split(' ').any(|shared| shared == name)
 }
 
 fn is_below(path: &str, tops: &str) -> bool {
@@ -181,6 +193,12 @@ pub fn mounted(task: &pb::Task) -> Vec<Mounted> {
             place,
             index,
             is_read_only: mount.readonly,
+            has_shared_propagation: mount.bind_options.as_ref().is_some_and(|own| {
+                matches!(
+                    own.propagation(),
+                    Propagation::Shared | Propagation::Rshared
+                )
+            }),
             is_common: !has_slot || is_by_node,
             storage,
         });

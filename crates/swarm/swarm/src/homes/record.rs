@@ -212,6 +212,18 @@ pub(super) fn copies<'a>(state: &'a State, place: &Place) -> Vec<(&'a str, DataC
         .collect()
 }
 
+/// Lists the recorded folders and files that lie in a folder.
+pub(super) fn places_in(state: &State, folder: &Place) -> BTreeSet<Place> {
+    let prefix = key(folder) + "/";
+    let mut found = BTreeSet::new();
+    for (_, entries) in all(state) {
+        let keys = entries.range(prefix.clone()..).map(|(key, _)| key);
+        let inner = keys.take_while(|key| key.starts_with(&prefix));
+        found.extend(inner.filter_map(|key| key.strip_prefix(FOLDER).map(Place::new)));
+    }
+    found
+}
+
 /// Lists the node, the place and the slot of each claim of a service.
 pub(super) fn claims_of<'a>(state: &'a State, service: &str) -> Vec<(&'a str, Place, u64)> {
     let mut claims = Vec::new();
@@ -235,7 +247,7 @@ pub(super) fn seconds(time: SystemTime) -> u64 {
         .map_or(0, |since| since.as_secs())
 }
 
-/// It follows the clock, so that it is also higher than those that a restored backup has never seen.
+/// Returns a generation above all recorded ones. It is at least the time, and so also above those that a restored backup lacks.
 pub(super) fn next_generation(pass: &Pass, place: &Place) -> u64 {
     let copies = copies(pass.state(), place).into_iter();
     let next = copies.map(|(_, copy)| copy.generation.saturating_add(1));
@@ -336,7 +348,7 @@ pub(super) fn claim(pass: &mut Pass, user: &User, place: &Place, node: &str) -> 
         }
     }
     change(pass, node, place, |copy| {
-        // It takes the place of its previous names.
+        // A removed service's user with the same slot is this one under an earlier name.
         let is_replaced = |other: &User| other.slot == user.slot && other.service(&state).is_none();
         copy.users.retain(|other| !is_replaced(other));
         copy.left

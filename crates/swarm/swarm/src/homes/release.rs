@@ -37,6 +37,12 @@ pub fn release(
 pub fn check_release(state: &State, service: &pb::Service) -> Result<(), String> {
     let atlas = Atlas::new(state);
     let task = places::task_of(service, 1);
+    if let Some(node) = atlas.unheard_node(&task) {
+        return Err(format!(
+            "node {} has not said whether it has the data: start or remove that node, or name one with --to",
+            node_name(state, node)
+        ));
+    }
     let holders = atlas.holders(&task);
     let outdated = atlas.outdated_nodes(&task);
     let mut others = state.nodes.values().filter(|node| {
@@ -119,8 +125,12 @@ fn is_open(state: &State, node: &str, place: &Place) -> bool {
 pub(super) fn end_release(pass: &mut Pass, job: &pb::Task) -> Result<(), Error> {
     let state = pass.state().clone();
     let user = User::of(job);
-    let mounts = places::local(job).into_iter();
-    for place in mounts.flat_map(|mount| std::iter::successors(Some(mount.place), Place::parent)) {
+    let mut concerned = Vec::new();
+    for mount in places::local(job) {
+        concerned.extend(record::places_in(&state, &mount.place));
+        concerned.extend(std::iter::successors(Some(mount.place), Place::parent));
+    }
+    for place in concerned {
         for (node, copy) in record::copies(&state, &place) {
             if copy.left.contains(&user) && copy.has_service() {
                 record::change(pass, node, &place, |copy| {

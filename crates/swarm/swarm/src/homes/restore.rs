@@ -14,7 +14,7 @@ use super::image_volumes;
 use super::places::{self, Place};
 use super::record::{self, DataCopy, HOST, Kind, User};
 use crate::ext::NodeExt as _;
-use crate::pass::Pass;
+use crate::pass::{Pass, time};
 use crate::records::{self, Entries};
 
 pub(super) const RESTORED: &str = "restored";
@@ -29,7 +29,9 @@ const MAX_NAME: usize = 255;
 /// Makes tasks with data wait until all nodes have reported.
 pub(crate) fn await_nodes(pass: &mut Pass) -> Result<(), Error> {
     let state = pass.state();
-    if record::all(state).all(|(_, entries)| record::texts(entries).next().is_none()) {
+    let has_records = record::all(state).any(|(_, own)| record::texts(own).next().is_some());
+    let has_data = |service: &pb::Service| places::has_data(&places::task_of(service, 1));
+    if !has_records && !state.services.values().any(|own| has_data(own)) {
         return Ok(());
     }
     let nodes = state.nodes.values().filter(|node| node.runs_pontoon());
@@ -42,11 +44,26 @@ fn is_awaited(state: &State, node: &str) -> bool {
     records::read(state, RESTORED).is_some_and(|entries| entries.contains_key(node))
 }
 
+/// Returns 0 if no node is awaited.
+fn time_of_restore(state: &State) -> u64 {
+    let text = records::read(state, RESTORED).and_then(|entries| entries.get(TIME));
+    text.and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+/// Returns a node on which a service of the backup may have written its first data since.
+pub(super) fn awaited_by_service<'a>(state: &'a State, service: &pb::Service) -> Option<&'a str> {
+    let created = time(&service.meta?.created_at?)?;
+    if record::seconds(created) >= time_of_restore(state) {
+        return None;
+    }
+    let mut nodes = state.nodes.values().map(|node| node.id.as_str());
+    nodes.find(|id| is_awaited(state, id))
+}
+
 /// Returns a node that may have newer data for the task than its `home`. A new leader cannot tell whether its files were restored, so
 /// it also waits for the nodes that it has yet to hear from.
 pub(crate) fn awaited_node<'a>(state: &'a State, task: &pb::Task, home: &str) -> Option<&'a str> {
-    let restored = records::read(state, RESTORED).and_then(|entries| entries.get(TIME));
-    let restored = restored.and_then(|time| time.parse().ok()).unwrap_or(0);
+    let restored = time_of_restore(state);
     let mut copies = places::local(task)
         .into_iter()
         .filter_map(|mount| record::copy(state, home, &mount.place));
@@ -99,6 +116,25 @@ fn claims<'a>(
 }
 
 impl Claim<'_> {
+    /// Whether the writer has begun its copy after the backup.
+    fn is_first(&self, state: &State) -> bool {
+        let Some(service) = self.user.service(state) else {
+            return false;
+        };
+        let written = places::written(&places::task_of(service, self.user.slot));
+        let copies = record::copies(state, &self.place);
+        written.contains(&self.place)
+            && copies.iter().all(|(node, copy)| {
+                // The other replicas may have begun their own copies later.
+                let may_be_newer = *node == self.holder
+                    || copy.left.contains(&self.user)
+                    || copy.users.iter().any(|user| user.slot == 1);
+                copy.kind != Kind::Share
+                    && (copy.generation < self.report.generation || !may_be_newer)
+                    && !copy.users.contains(&self.user)
+            })
+    }
+
     /// Lists the older copies that the records have for this writer, or for what may be its previous name.
     fn rivals<'s>(&self, state: &'s State, node: &str) -> Vec<(&'s str, DataCopy)> {
         let known = record::copy(state, self.holder, &self.place);
@@ -138,8 +174,17 @@ pub(crate) fn note_claims(
     name: &str,
     reports: &[pb::DataClaim],
 ) -> Result<(), Error> {
-    for claim in claims(pass.state(), node, reports, pass.now) {
+    let before = pass.state().clone();
+    for claim in claims(&before, node, reports, pass.now) {
         let state = pass.state().clone();
+        if is_awaited(&state, node) && claim.holder == node && claim.is_first(&before) {
+            record::change(pass, node, &claim.place, |copy| {
+                copy.generation = claim.report.generation;
+                copy.users.insert(claim.user.clone());
+                copy.left.remove(&claim.user);
+            })?;
+            name_node(pass, node, name)?;
+        }
         for (rival, stale) in claim.rivals(&state, node) {
             let is_same = stale.users.contains(&claim.user);
             let is_moved = rival == node;

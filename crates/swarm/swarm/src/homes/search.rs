@@ -7,15 +7,17 @@ use raft_store::{Error, State};
 use serde::{Deserialize, Serialize};
 use swarm_wire::pb;
 
-use super::places::{self, Place, Storage};
+use super::places::{self, Place};
 use super::record::{self, Change, DataCopy, Kind, User, node_name};
-use super::spec::{is_tied, node_filter, width};
+use super::spec::{is_tied, node_filter, width, with_spec};
 use crate::ext::ServiceExt as _;
 use crate::pass::Pass;
 use crate::records;
 
 /// A deploy looks for the volumes of at most this many slots.
 const MAX_SLOTS: u64 = 256;
+/// Stands for the digest of a plugin's volume. One name is one volume to a plugin that several nodes have, as with Docker.
+const SAME_VOLUME: &str = "plugin";
 
 /// A node's answer about one volume or folder.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -27,8 +29,16 @@ pub enum Finding {
         digest: Option<String>,
     },
     Share,
-    /// It belongs to a plugin or a device, and only shows its content while it is mounted.
-    Hidden,
+    /// A volume on a disk of its own, which shows its content only while it is mounted.
+    Device,
+    /// A volume of a plugin, which may be the same one on all nodes that know it.
+    Plugin,
+}
+
+impl Finding {
+    fn may_have_data(&self) -> bool {
+        matches!(self, Self::Data { .. } | Self::Device | Self::Plugin)
+    }
 }
 
 /// A node leaves out what it could not examine.
@@ -39,10 +49,7 @@ pub type Findings = BTreeMap<String, NodeFindings>;
 /// its services were removed or scaled to 0. Otherwise its disk may just be absent.
 pub fn sought_places(state: &State, spec: &pb::ServiceSpec) -> BTreeMap<Place, bool> {
     let mut sought = BTreeMap::<Place, bool>::new();
-    let service = pb::Service {
-        spec: Some(spec.clone()),
-        ..Default::default()
-    };
+    let service = with_spec(spec);
     if !is_tied(spec) || !places::has_data(&places::task_of(&service, 1)) {
         return sought;
     }
@@ -50,7 +57,7 @@ pub fn sought_places(state: &State, spec: &pb::ServiceSpec) -> BTreeMap<Place, b
         for mount in places::local(&places::task_of(&service, slot)) {
             // A folder that no task writes to is the host's configuration.
             let is_provided = mount.is_read_only && mount.place.is_folder();
-            if mount.storage == Storage::Node && !mount.place.is_by_node() && !is_provided {
+            if !mount.place.is_by_node() && !is_provided {
                 *sought.entry(mount.place).or_default() |= !mount.is_read_only;
             }
         }
@@ -107,10 +114,9 @@ pub fn adopt(
     findings: &Findings,
 ) -> Result<(Vec<Change>, Vec<String>), Error> {
     let mut warnings = Vec::new();
-    let has_data = |finding: &Finding| matches!(finding, Finding::Data { .. });
     let gainers = findings
         .iter()
-        .filter(|(_, own)| own.values().any(has_data));
+        .filter(|(_, own)| own.values().any(Finding::may_have_data));
     let gainers = Vec::from_iter(gainers.map(|(node, _)| node.as_str()));
     let changes = record::draft(state, &gainers, |pass| {
         for (place, writes) in sought_places(state, spec) {
@@ -140,21 +146,25 @@ impl<'a> Search<'a> {
     }
 
     /// Lists the nodes with data that the records do not know, each with its digest. The index answers for a node that is absent.
-    fn new_copies(&self) -> Vec<(&'a str, Option<&'a String>)> {
+    fn new_copies(&self) -> Vec<(&'a str, Option<&'a str>)> {
         let admits = node_filter(self.spec);
         let mut found = Vec::new();
         for node in self.state.nodes.values() {
             let index = records::read(self.state, &records::of_node(&node.id));
             let key = format!("volume/{}", self.place);
             let digest = match self.on(&node.id) {
-                Some(Finding::Data { digest }) => digest.as_ref(),
+                Some(Finding::Data { digest }) => digest.as_deref(),
+                Some(Finding::Device) => None,
+                Some(Finding::Plugin) => Some(SAME_VOLUME),
                 None if index.is_some_and(|index| index.contains_key(&key)) => None,
                 _ => continue,
             };
             let known = record::copy(self.state, &node.id, &self.place);
+            // Only a mount can tell whether a plugin's volume is a share.
+            let is_plugin = self.on(&node.id) == Some(&Finding::Plugin);
             // The same path on another host need not be the same data.
-            let is_candidate = admits(node) || !self.place.is_folder();
-            if is_candidate && known.is_none_or(|copy| copy.kind == Kind::Share) {
+            let is_candidate = admits(node) || !self.place.is_folder() && !is_plugin;
+            if is_candidate && known.is_none_or(|copy| copy.kind == Kind::Share && !is_plugin) {
                 found.push((node.id.as_str(), digest));
             }
         }
@@ -165,7 +175,7 @@ impl<'a> Search<'a> {
     /// Counts the service's places that have data on a node.
     fn other_data_on(&self, node: &str) -> usize {
         let found = self.findings.get(node).into_iter().flatten();
-        let found = found.filter(|(_, finding)| matches!(finding, Finding::Data { .. }));
+        let found = found.filter(|(_, finding)| finding.may_have_data());
         let claims = record::claims_of(self.state, self.spec.name()).into_iter();
         found.count() + claims.filter(|(holder, ..)| *holder == node).count()
     }
@@ -184,7 +194,7 @@ impl<'a> Search<'a> {
         for (node, copy) in &recorded {
             let is_local = matches!(
                 self.on(node),
-                Some(Finding::Missing | Finding::Empty | Finding::Data { .. })
+                Some(Finding::Missing | Finding::Empty | Finding::Data { .. } | Finding::Device)
             );
             let is_removed = copy.is_abandoned()
                 && matches!(self.on(node), Some(Finding::Missing | Finding::Empty));

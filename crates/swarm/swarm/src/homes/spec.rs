@@ -14,6 +14,17 @@ pub(super) fn label(annotations: Option<&pb::Annotations>) -> Option<bool> {
     Some(annotations?.labels.get(LABEL)? != "false")
 }
 
+pub fn has_opted_out(task: &pb::Task) -> bool {
+    label(task.service_annotations.as_ref()) == Some(false)
+}
+
+pub(super) fn with_spec(spec: &pb::ServiceSpec) -> pb::Service {
+    pb::Service {
+        spec: Some(spec.clone()),
+        ..Default::default()
+    }
+}
+
 pub(super) fn has_many_writers(spec: &pb::ServiceSpec) -> bool {
     let annotations = spec.annotations.as_ref();
     annotations.is_some_and(|own| own.labels.get(WRITERS).is_some_and(|value| value == "many"))

@@ -8,7 +8,7 @@ use swarm_wire::pb;
 
 use super::moving::{self, MOVE};
 use super::restore::RESTORED;
-use super::{by_service, image_volumes, places, record};
+use super::{by_service, image_volumes, move_steps, places, record};
 use crate::ext::{NodeExt as _, ServiceExt as _};
 use crate::pass::{Pass, time};
 use crate::records::{self, Entries};
@@ -73,7 +73,7 @@ impl Upkeep {
         if !nodes.is_empty() {
             follow_nodes(pass, nodes)?;
         }
-        self.lease_end = moving::advance(pass)?;
+        self.lease_end = move_steps::advance(pass)?;
         let state = pass.state();
         let mut services = Vec::new();
         if let Some(own) = moving::Move::of(state)

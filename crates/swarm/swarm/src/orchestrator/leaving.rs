@@ -1,5 +1,6 @@
 //! Predicts what a drain and the removal of some nodes would cost: tasks without a replacement, and data that stays behind.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,18 +15,33 @@ use super::reaper::history_limit;
 use super::restart_policy::should_restart;
 use super::slots;
 use crate::ext::{NodeExt as _, ServiceExt as _, TaskExt as _, task_name};
-use crate::homes::is_without_data;
+use crate::homes::{Finding, Findings, Place, is_system_folder, is_without_data, node_name};
 
 /// A notice names at most this many volumes.
 const MAX_NAMED: usize = 5;
 
-/// Says what the swarm would lose with the nodes of these ids. `copies` are those of all nodes. Without them, the answer says
-/// nothing about data.
-pub fn assess_leaving(state: &State, nodes: &[String], copies: Option<&[VolumeCopy]>) -> Leaving {
+/// The nodes' answers about their data.
+#[derive(Default)]
+pub struct Survey {
+    /// The volumes and the recorded folders of all nodes.
+    pub copies: Vec<VolumeCopy>,
+    /// The [`written_folders`] on the nodes that leave.
+    pub folders: Findings,
+}
+
+/// Lists the folders that replicas may write to. It includes those in `/run`, where a disk may be mounted or linked.
+pub fn written_folders(state: &State) -> BTreeSet<Place> {
+    let services = state.services.values().filter(|own| is_replicated(own));
+    let folders = services.flat_map(|service| writable_binds(service));
+    folders.map(folder_of).collect()
+}
+
+/// Says what the swarm would lose with the nodes of these ids. Without a survey, the answer says nothing about data.
+pub fn assess_leaving(state: &State, nodes: &[String], survey: Option<&Survey>) -> Leaving {
     let departure = Departure {
         state,
         nodes,
-        copies: copies.unwrap_or_default(),
+        copies: survey.map_or(&[], |survey| &survey.copies),
     };
     let mut answer = Leaving::default();
     departure.add_copies(&mut answer);
@@ -33,8 +49,8 @@ pub fn assess_leaving(state: &State, nodes: &[String], copies: Option<&[VolumeCo
         match service.spec.as_ref().and_then(|spec| spec.mode.as_ref()) {
             Some(Mode::Replicated(_)) => {
                 departure.add_replicas(service, &mut answer);
-                if copies.is_some() {
-                    departure.add_unrecorded_folders(service, &mut answer);
+                if let Some(survey) = survey {
+                    departure.add_unrecorded_folders(service, &survey.folders, &mut answer);
                 }
             }
             Some(Mode::Global(_)) => departure.add_global(service, &mut answer),
@@ -112,31 +128,45 @@ impl Departure<'_> {
     }
 
     /// Adds the folders that a service mounts for writing, and of which these nodes have no record. A user may have filled them.
-    fn add_unrecorded_folders(&self, service: &pb::Service, answer: &mut Leaving) {
+    fn add_unrecorded_folders(
+        &self,
+        service: &pb::Service,
+        found: &Findings,
+        answer: &mut Leaving,
+    ) {
         let mut running = Vec::from_iter(self.state.service_tasks(&service.id));
         running.retain(|task| is_running(task));
-        if running.iter().any(|task| self.is_here(task)) {
-            return;
-        }
+        let runs_here = running.iter().any(|task| self.is_here(task));
         let name = service.name();
-        for mount in mounts(service) {
-            let is_folder = mount.r#type() == pb::mount::Type::Bind;
-            if !is_folder || mount.readonly || is_without_data(&mount.source) {
+        for mount in writable_binds(service) {
+            let is_recorded_here = self.copies_here().iter().any(|copy| is_of(copy, mount));
+            if is_recorded_here || runs_here && is_system_folder(&mount.source) {
                 continue;
             }
-            if self.copies_here().iter().any(|copy| is_of(copy, mount)) {
-                continue;
-            }
-            let path = fixed_part(&mount.source);
-            if running.is_empty() && !self.copies.iter().any(|copy| is_of(copy, mount)) {
+            let is_known = !running.is_empty() || self.copies.iter().any(|copy| is_of(copy, mount));
+            let folder = folder_of(mount);
+            for id in self.nodes {
+                let node = node_name(self.state, id);
+                let text = match found.get(id).map(|own| own.get(&folder)) {
+                    Some(Some(Finding::Missing | Finding::Empty | Finding::Share)) => continue,
+                    None if is_without_data(&mount.source) => continue,
+                    _ if is_known && !runs_here => {
+                        answer.notices.push(format!(
+                            "{name} uses {folder} on other nodes, and whatever is in it on {node} stays behind"
+                        ));
+                        continue;
+                    }
+                    Some(Some(_)) => {
+                        format!(
+                            "{name} may have data in {folder}, which would stay behind on {node}"
+                        )
+                    }
+                    _ => format!("cannot read {folder} on {node}, where {name} may have data"),
+                };
                 answer.data.push(LeftData {
-                    text: format!("{name} may have data in {path}, which would stay behind"),
+                    text,
                     movable: Vec::new(),
                 });
-            } else {
-                answer.notices.push(format!(
-                    "{name} uses {path} on other nodes, and whatever is in it here stays behind"
-                ));
             }
         }
     }
@@ -280,6 +310,20 @@ fn mounts(service: &pb::Service) -> &[pb::Mount] {
     }
 }
 
+fn is_replicated(service: &pb::Service) -> bool {
+    let mode = service.spec.as_ref().and_then(|spec| spec.mode.as_ref());
+    matches!(mode, Some(Mode::Replicated(_)))
+}
+
+fn writable_binds(service: &pb::Service) -> impl Iterator<Item = &pb::Mount> {
+    let all = mounts(service).iter();
+    all.filter(|mount| mount.r#type() == pb::mount::Type::Bind && !mount.readonly)
+}
+
+fn folder_of(mount: &pb::Mount) -> Place {
+    Place::new(fixed_part(&mount.source))
+}
+
 /// Whether the copy is the folder of this mount, for some value of its templates.
 fn is_of(copy: &VolumeCopy, mount: &pb::Mount) -> bool {
     let path = Path::new(&copy.name);
@@ -372,7 +416,18 @@ mod tests {
         }
 
         fn assess(&self, copies: &[VolumeCopy]) -> Leaving {
-            assess_leaving(&self.state, &["here".to_owned()], Some(copies))
+            self.assess_with(copies, Some(Finding::Data { digest: None }))
+        }
+
+        /// `finding` is the answer about each folder.
+        fn assess_with(&self, copies: &[VolumeCopy], finding: Option<Finding>) -> Leaving {
+            let folders = written_folders(&self.state).into_iter();
+            let found = folders.filter_map(|folder| Some((folder, finding.clone()?)));
+            let survey = Survey {
+                copies: copies.to_vec(),
+                folders: [("here".to_owned(), found.collect())].into(),
+            };
+            assess_leaving(&self.state, &["here".to_owned()], Some(&survey))
         }
     }
 
@@ -462,15 +517,33 @@ mod tests {
     #[test]
     fn an_unrecorded_folder_is_an_obstacle_unless_the_service_is_known_elsewhere() {
         let mut swarm = Swarm::replicated(binding("/rows/{{.Task.Slot}}", false));
-        assert!(swarm.assess(&[]).data[0].text.contains("data in /rows/,"));
+        assert!(swarm.assess(&[]).data[0].text.contains("data in /rows,"));
         let answer = swarm.assess(&[copy("/rows/1", "there", &["db.1"])]);
         assert!(answer.data.is_empty());
         assert_eq!(answer.notices.len(), 1);
         swarm.task("a", "there", TaskState::Running, TaskState::Running);
         assert!(swarm.assess(&[]).data.is_empty());
 
-        for spec in [binding("/rows", true), binding("/run/docker.sock", false)] {
-            assert_eq!(Swarm::replicated(spec).assess(&[]), Leaving::default());
+        let reader = Swarm::replicated(binding("/rows", true));
+        assert_eq!(reader.assess(&[]), Leaving::default());
+    }
+
+    #[test]
+    fn the_node_decides_whether_a_folder_has_data() {
+        let mut swarm = Swarm::replicated(binding("/run/disk", false));
+        for _ in ["scaled to 0", "running"] {
+            assert!(swarm.assess(&[]).data[0].text.contains("in /run/disk,"));
+            let unread = swarm.assess_with(&[], None).data;
+            assert!(unread[0].text.starts_with("cannot read /run/disk"));
+            for finding in [Finding::Missing, Finding::Empty, Finding::Share] {
+                assert!(swarm.assess_with(&[], Some(finding)).data.is_empty());
+            }
+            swarm.task(
+                &format!("t{}", swarm.seconds),
+                "here",
+                TaskState::Running,
+                TaskState::Running,
+            );
         }
     }
 

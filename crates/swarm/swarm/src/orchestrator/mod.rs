@@ -35,7 +35,7 @@ use raft_store::{Change, Error, Object, State};
 use swarm_wire::pb;
 use swarm_wire::pb::service_spec::Mode;
 
-pub use self::leaving::assess_leaving;
+pub use self::leaving::{Survey, assess_leaving, written_folders};
 use self::memory::Memory;
 use self::slots::is_global;
 use crate::ext::{TaskExt, takes_same_tasks};

@@ -29,6 +29,15 @@ pub fn choose<'a>(
             "waits until a removed task on node {node} has closed its data"
         ));
     }
+    if let Home::On(id) = home
+        && let Some(volume) = atlas.untried_volume(task, id)
+        && state.nodes.get(id).is_some_and(|node| !node.is_silent())
+    {
+        let node = node_name(state, id);
+        return Choice::Wait(format!(
+            "waits until another task has mounted volume {volume} on node {node}, which shows whether its plugin shares it"
+        ));
+    }
     let try_node = |id: &str| {
         let node = state.nodes.get(id)?;
         Some((node, Filters::for_task(task).refusal(node, loads.on(id))))
@@ -45,6 +54,9 @@ pub fn choose<'a>(
             },
         },
         Home::Unplaced => {
+            if let Some(other) = atlas.unheard_node(task) {
+                return Choice::Wait(awaiting_text(task, node_name(state, other)));
+            }
             match atlas.last_node(task).and_then(try_node) {
                 Some((node, None)) => return Choice::Node(node),
                 Some((node, Some(refusal))) if is_brief(atlas, task, node, &refusal) => {

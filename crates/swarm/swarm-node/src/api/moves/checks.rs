@@ -19,7 +19,7 @@ use crate::node::Cluster;
 use crate::remote::read_json;
 use crate::tasks::{Question, container_spec};
 
-const NODE_TIMEOUT: Duration = Duration::from_secs(10);
+pub const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 const PULL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Each takes a thread and a stream on both nodes.
 const MAX_PARCELS: usize = 100;
@@ -85,18 +85,30 @@ pub async fn parcels(cluster: &Cluster, view: &State, plan: &Plan) -> Result<Vec
     };
     let mut all = Vec::new();
     for (place, from) in &record.copies {
-        if !record
-            .copies
-            .keys()
-            .any(|other| other != place && place.is_within(other))
-        {
+        let mut others = record.copies.iter();
+        let Some((outer, outer_from)) =
+            others.find(|(other, _)| *other != place && place.is_within(other))
+        else {
             let parcel = Parcel {
                 name: place.to_string(),
                 has_old_copy: plan.old_copies.contains(place),
                 ..Parcel::default()
             };
             all.push(sending(from, parcel));
+            continue;
+        };
+        if outer_from != from {
+            return Err(Error::conflict(format!(
+                "{outer} is on node {}, but {place} is on node {}: copy that into the outer folder, and use `pontoon swarm release --to`",
+                homes::node_name(view, outer_from),
+                homes::node_name(view, from)
+            )));
         }
+        let question = Question::IsInside {
+            inner: place.to_string(),
+            outer: outer.to_string(),
+        };
+        cluster.ask_one::<()>(from, &question, NODE_TIMEOUT).await?;
     }
     for (service_id, slot, from) in &record.image_volumes {
         let question = Question::ImageVolumes {
@@ -131,20 +143,13 @@ pub async fn parcels(cluster: &Cluster, view: &State, plan: &Plan) -> Result<Vec
         )));
     }
     for own in &mut all {
-        // This also shows that both nodes answer, and know what a move is.
-        let question = Question::Places {
-            places: vec![homes::Place::new(&own.parcel.name)],
-            wants_digests: false,
-        };
-        let here: NodeFindings = cluster.ask_one(&own.from, &question, NODE_TIMEOUT).await?;
-        let there: NodeFindings = cluster.ask_one(&record.to, &question, NODE_TIMEOUT).await?;
         let name = &own.parcel.name;
-        if here.values().any(|finding| *finding == Finding::Hidden) {
+        let here = examine(cluster, view, &own.from, name).await?;
+        let there = examine(cluster, view, &record.to, name).await?;
+        if matches!(here, Finding::Device | Finding::Plugin) {
             return Err(data::not_movable(name));
         }
-        let has_data = there
-            .values()
-            .any(|finding| matches!(finding, Finding::Data { .. }));
+        let has_data = matches!(there, Finding::Data { .. });
         let to = homes::node_name(view, &record.to);
         if has_data && let Some(slot) = plan.idle_copies.get(&homes::Place::new(name)) {
             return Err(Error::conflict(format!(
@@ -162,6 +167,21 @@ pub async fn parcels(cluster: &Cluster, view: &State, plan: &Plan) -> Result<Vec
         }
     }
     Ok(all)
+}
+
+/// Asks a node what it has under a name. This also shows that the node answers, and knows what a move is.
+async fn examine(cluster: &Cluster, view: &State, node: &str, name: &str) -> Result<Finding> {
+    let question = Question::Places {
+        places: vec![homes::Place::new(name)],
+        wants_digests: false,
+    };
+    let found: NodeFindings = cluster.ask_one(node, &question, NODE_TIMEOUT).await?;
+    found.into_values().next().ok_or_else(|| {
+        Error::unavailable(format!(
+            "node {} cannot read {name}: check that its disk is mounted and answers",
+            homes::node_name(view, node)
+        ))
+    })
 }
 
 /// Returns how the new node is to create a volume. Options choose a path there, so only those of a service's spec count. A volume

@@ -15,6 +15,7 @@ use swarm_wire::pb;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use self::checks::NODE_TIMEOUT;
 use self::relay::{Relay, Reporter};
 use super::lookup::find;
 use crate::data::Pass;
@@ -31,7 +32,6 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 const TASK_TIMEOUT: Duration = Duration::from_secs(60);
 /// A periodic service may pause for hours between two runs.
 const RESTART_PAUSE: Duration = Duration::from_secs(5);
-const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// Begins to move `SERVICE` or `SERVICE.SLOT` with its data. Dropping the receiver cancels that. A dry run only makes the checks.
@@ -205,9 +205,7 @@ impl Mover {
             self.grace_period() + TASK_TIMEOUT,
             self.await_phase(Phase::Stopped),
         );
-        stopped
-            .await
-            .map_err(|_| Error::unavailable("a task does not stop"))??;
+        stopped.await.map_err(|_| self.unstopped_tasks())??;
         self.reporter.say("Copying the rest, and verifying".into());
         try_join_all(relays.iter_mut().map(|relay| relay.pass(Pass::Last))).await?;
         // The swarm does not stop other containers, nor the tasks of global services.
@@ -221,9 +219,19 @@ impl Mover {
         Ok(stopped_at)
     }
 
+    fn unstopped_tasks(&self) -> Error {
+        let view = match self.cluster.manager() {
+            Ok(manager) => manager.view(),
+            Err(error) => return error,
+        };
+        let open = self.plan.record.open_tasks(&view).into_iter();
+        let names = Vec::from_iter(open.take(5).map(swarm::task_name));
+        Error::unavailable(format!("these tasks do not stop: {}", names.join(", ")))
+    }
+
     /// Returns whether the new copy is the one that counts now.
     async fn commit(&self) -> Result<bool> {
-        // A write may have succeeded although it has failed, so only the leader's records tell.
+        // The leader may store a write whose answer is lost, so only its records tell the result.
         let _ = timeout(LEADER_TIMEOUT, self.change(|own| own.phase = Phase::Copied)).await;
         let record = &self.plan.record;
         let ended = self.cluster.await_state(|state| {

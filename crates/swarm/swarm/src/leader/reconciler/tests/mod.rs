@@ -6,7 +6,6 @@ mod fixed_addresses;
 mod histories;
 mod homes;
 mod jobs;
-mod moves;
 mod placement;
 mod restarts;
 mod updates;

@@ -9,9 +9,9 @@ use swarm_wire::pb;
 use swarm_wire::pb::node_spec::Availability;
 use swarm_wire::pb::node_status::State;
 
-use super::super::sim::{Simulation, set_replicas};
-use super::homes::{
-    add_job, constrain, force, keeper, mount, outcome, start_first, start_with, write,
+use super::{
+    Simulation, add_job, constrain, force, keeper, mount, outcome, set_replicas, start_first,
+    start_with, write,
 };
 use crate::ext::TaskExt as _;
 use crate::homes::{self, MOVE, Move, Phase};
@@ -63,6 +63,33 @@ fn all_that_share_data_move_together() {
     for (service, nodes) in [("db", "n1"), ("app", "n1 n1"), ("cron", "n1")] {
         assert_eq!(outcome(&mut sim, service), nodes);
     }
+}
+
+#[test]
+fn a_reader_that_is_not_tied_to_the_data_holds_no_move_up() {
+    let mut sim = start_with(keeper("/srv/db"));
+    sim.service("static", 2, |spec| {
+        mount(spec, "/srv/db/static", true);
+        constrain(spec, "n2");
+    });
+    sim.run();
+    let record = begin(&mut sim, "db", "n1").unwrap();
+    step(&mut sim, Phase::Stopping);
+    step(&mut sim, Phase::Copied);
+    assert!(record.has_arrived(&sim.state));
+}
+
+#[test]
+fn a_backup_of_the_folder_above_takes_no_other_service_along() {
+    let mut sim = start_with(keeper("/srv/db"));
+    sim.service("wiki", 1, |spec| {
+        keeper("/srv/wiki")(spec);
+        constrain(spec, "n2");
+    });
+    sim.run();
+    add_job(&mut sim, "backup", |spec| mount(spec, "/srv", true));
+    assert_eq!(outcome(&mut sim, "backup"), "n2");
+    assert_eq!(begin(&mut sim, "db", "n1").unwrap().copies.len(), 1);
 }
 
 #[test]
