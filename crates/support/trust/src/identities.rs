@@ -1,7 +1,7 @@
 //! Chooses among a client's certificates.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
@@ -26,10 +26,44 @@ impl Identities {
     }
 }
 
-pub(crate) fn read_identity(
-    certificate: &Path,
-    key: &Path,
-) -> Result<Arc<SingleCertAndKey>, String> {
+/// Reads its files again for each handshake, as etcd's client does, so that a renewed certificate needs no restart.
+#[derive(Debug)]
+pub(crate) struct Renewable {
+    certificate: PathBuf,
+    key: PathBuf,
+    /// It serves while a renewal has replaced only one of the files.
+    last_read: Mutex<Arc<SingleCertAndKey>>,
+}
+
+impl Renewable {
+    pub fn read(certificate: &Path, key: &Path) -> Result<Self, String> {
+        Ok(Self {
+            last_read: Mutex::new(read_identity(certificate, key)?),
+            certificate: certificate.to_owned(),
+            key: key.to_owned(),
+        })
+    }
+}
+
+impl ResolvesClientCert for Renewable {
+    fn resolve(
+        &self,
+        authorities: &[&[u8]],
+        schemes: &[SignatureScheme],
+    ) -> Option<Arc<CertifiedKey>> {
+        let mut last_read = self.last_read.lock().ok()?;
+        if let Ok(present) = read_identity(&self.certificate, &self.key) {
+            *last_read = present;
+        }
+        last_read.resolve(authorities, schemes)
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+fn read_identity(certificate: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>, String> {
     let chain = certificates(certificate)?;
     let private = PrivateKeyDer::from_pem_file(key).map_err(in_file(key))?;
     identity(chain, certificate, private).map_err(in_file(key))

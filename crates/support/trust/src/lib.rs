@@ -28,7 +28,7 @@ use rustls::ClientConfig;
 use rustls::crypto::aws_lc_rs::default_provider;
 
 pub use crate::clients::Clients;
-use crate::identities::read_identity;
+use crate::identities::Renewable;
 pub use crate::identities::{Identities, identity};
 pub use crate::refusal::why_refused;
 pub use crate::servers::Servers;
@@ -47,5 +47,6 @@ pub fn client(servers: &Servers, own: Option<(&Path, &Path)>) -> Result<ClientCo
     let Some((certificate, key)) = own else {
         return Ok(builder.with_no_client_auth());
     };
-    Ok(builder.with_client_cert_resolver(read_identity(certificate, key)?))
+    let own = Renewable::read(certificate, key)?;
+    Ok(builder.with_client_cert_resolver(Arc::new(own)))
 }

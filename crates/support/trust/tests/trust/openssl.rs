@@ -107,3 +107,21 @@ fn a_client_shows_a_certificate_of_version_1() {
     let error = client("plain.key").unwrap_err();
     assert!(error.contains("plain.key: it is not the key of"), "{error}");
 }
+
+#[test]
+fn a_client_shows_its_renewed_certificate() {
+    let dir = certificates();
+    let path = |name: &str| -> PathBuf { dir.path().join(name) };
+    let install = |from: &str, to: &str| std::fs::copy(path(from), path(to)).unwrap();
+    install("expired.crt", "own.crt");
+    install("expired.key", "own.key");
+    let client = trust::client(&Servers::Any, Some((&path("own.crt"), &path("own.key")))).unwrap();
+    let flags =
+        "-cert plain.crt -key plain.key -tls1_2 -CAfile ca.crt -Verify 1 -verify_return_error";
+    handshake(dir.path(), flags, client.clone()).unwrap_err();
+    install("plain.crt", "own.crt");
+    install("plain.key", "own.key");
+    handshake(dir.path(), flags, client.clone()).unwrap();
+    install("expired.key", "own.key");
+    handshake(dir.path(), flags, client).unwrap();
+}
