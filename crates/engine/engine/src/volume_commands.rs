@@ -145,6 +145,13 @@ impl Engine {
         blocking(move || used.check_disk(&path)).await
     }
 
+    /// Fails if a disk that containers have seen below a folder is not mounted.
+    pub async fn check_disks_below(&self, folder: &Path) -> Result<()> {
+        let used = self.inner.volumes.used.clone();
+        let folder = folder.to_owned();
+        blocking(move || used.check_disks_below(&folder)).await
+    }
+
     /// Fails if systemd knows a disk for a path that is not mounted. What is written there would vanish below that disk.
     pub async fn check_mounted(&self, path: &Path) -> Result<()> {
         let path = path.to_owned();

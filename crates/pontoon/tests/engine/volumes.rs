@@ -390,7 +390,13 @@ fn no_container_starts_on_a_stand_in_for_used_storage() {
     let music = format!("{media}/music");
     h1.ok(&format!("mkdir -p {music}"));
     mount(&music);
-    h1.ok(&format!("{} && umount {music}", start(&media)));
+    h1.ok(&format!(
+        "docker run --name player -v {media}:/x busybox true && umount {music}"
+    ));
+    assert_refused(
+        "docker cp /etc/hostname player:/x/music/new",
+        "music is not mounted",
+    );
     assert_refused(&start(&media), "music is not mounted");
     h1.ok(&format!(
         "docker run --rm --mount type=bind,src={media},dst=/x,bind-recursive=disabled busybox true"
@@ -413,5 +419,33 @@ fn no_container_starts_on_a_stand_in_for_used_storage() {
     assert_refused(&start("rows"), "a container has used it");
     h1.ok(&format!("mkdir -p {data} && {}", start("rows")));
     h1.ok("docker volume rm rows bound");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn releasing_a_bound_volume_leaves_the_hosts_mounts_in_its_folder() {
+    if skip_on_docker("dockerd's unmount propagates") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    let top = format!("{}/srv", h1.dir().display());
+    h1.ok(&format!(
+        "mkdir {top} && mount -t tmpfs srv {top} && mount --make-shared {top} && mkdir {top}/db"
+    ));
+    for kind in ["bind", "rbind"] {
+        h1.ok(&format!(
+            "docker volume create -o type=none -o o={kind} -o device={top} {kind}"
+        ));
+        run(&h1, "user", &format!("-v {kind}:/x"));
+        h1.ok(&format!(
+            "mount -t tmpfs disk {top}/db && touch {top}/db/rows"
+        ));
+        h1.ok(&format!(
+            "docker rm -f user && docker run --rm -v {kind}:/x busybox true"
+        ));
+        h1.ok(&format!("test -e {top}/db/rows && umount {top}/db"));
+    }
+    h1.ok(&format!("umount {top}"));
     lab.assert_clean();
 }

@@ -107,6 +107,29 @@ fn a_move_misses_no_linked_folder_and_carries_no_disk_away() {
         "{refusal}"
     );
 
+    // Another service knows the folder by another name.
+    h1.ok("docker service rm app");
+    h1.ok(&format!(
+        "{create} --name other --mount type=bind,src={dir}/big,dst=/data busybox sleep 1d"
+    ));
+    wait_for_replicas(60, &h1, "other", "1/1");
+    h2.ok(&format!(
+        "docker volume create -o type=none -o o=bind -o device={dir}/app/db bound"
+    ));
+    h1.ok(&format!(
+        "{create} --name bound --mount src=bound,dst=/data busybox sleep 1d"
+    ));
+    wait_for_replicas(60, &h1, "bound", "1/1");
+    h1.ok("docker service update -d --constraint-rm node.hostname==h2 bound");
+    let refusal = h1.sh(&pontoon("swarm move bound --to h1")).stderr;
+    assert!(refusal.contains("create it on node h1 first"), "{refusal}");
+    h1.ok(&format!(
+        "mkdir {dir}/new && docker volume create -o type=none -o o=bind -o device={dir}/new bound"
+    ));
+    let refusal = h1.sh(&pontoon("swarm move bound --to h1")).stderr;
+    assert!(refusal.contains("container other.1."), "{refusal}");
+    h1.ok("docker service rm other bound");
+
     h1.ok("docker volume create data");
     let old = folder(&h1);
     h1.ok(&format!(
@@ -120,6 +143,13 @@ fn a_move_misses_no_linked_folder_and_carries_no_disk_away() {
     h1.ok(&format!("test -e {old}/old && umount {old}"));
     h1.ok(&pontoon("swarm move db --to h1"));
     h1.ok(&format!("test -e {old}/new"));
+
+    h1.ok(&format!("truncate -s 16M {dir}/image && mkfs.ext4 -q {dir}/image && mkdir {old}/wal && mount -o loop {dir}/image {old}/wal"));
+    h1.ok("docker service scale -d db=0 && docker run --rm -v data:/data busybox true");
+    eventually_eq(60, String::new(), || h1.ok("docker ps -aq"));
+    h1.ok(&format!("umount {old}/wal"));
+    let refusal = h1.sh(&pontoon("swarm move db --to h2")).stderr;
+    assert!(refusal.contains("wal is not mounted"), "{refusal}");
     lab.assert_clean();
 }
 

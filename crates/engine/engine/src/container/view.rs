@@ -134,6 +134,13 @@ fn attach(
         "mount {} at {}",
         mounted.point.source, mounted.point.destination
     );
+    if mounted.point.r#type == "bind" && !mounted.is_shared() {
+        let source = Path::new(&mounted.point.source);
+        inner
+            .volumes
+            .used
+            .use_path(source, mounted.keeps_submounts())?;
+    }
     let _sources = inner.open_sources(id, std::slice::from_mut(mounted))?;
     let source =
         clone_mount(Path::new(&mounted.point.source), !mounted.non_recursive).doing(&what)?;

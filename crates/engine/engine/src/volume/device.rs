@@ -189,10 +189,28 @@ pub(crate) fn attach(mount: &Detached, target: &Path) -> Result<()> {
 
 pub(crate) fn unmount(target: &Path) -> Result<()> {
     while is_mounted(target)? {
+        // The mounts below a bind are peers of the host's own, which would be unmounted with them.
+        if has_mounts_below(target)? {
+            let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
+            rustix::mount::mount_change(target, private)
+                .doing(format!("make {} private", target.display()))?;
+        }
         let flags = UnmountFlags::DETACH | UnmountFlags::NOFOLLOW;
         rustix::mount::unmount(target, flags).doing(format!("unmount {}", target.display()))?;
     }
     Ok(())
+}
+
+/// Does not touch the mounted file system, whose server may not answer.
+fn has_mounts_below(target: &Path) -> Result<bool> {
+    let Some((parent, name)) = target.parent().zip(target.file_name()) else {
+        return Ok(false);
+    };
+    let real = disk::resolve(parent).join(name);
+    let points = disk::mount_points().doing("read the host's mounts")?;
+    Ok(points
+        .iter()
+        .any(|point| point.starts_with(&real) && *point != real))
 }
 
 /// Whether something is mounted at the folder, which must exist. Does not contact the server of a network file system, which

@@ -64,6 +64,12 @@ impl UsedStorage {
         self.check_above(&real, &mount_of(&real, &host_mounts()?))
     }
 
+    /// Fails if a disk that containers have seen below a folder is not mounted.
+    pub fn check_disks_below(&self, folder: &Path) -> Result<()> {
+        let real = disk::resolve(folder);
+        self.check_below(real.components().as_path(), &host_mounts()?)
+    }
+
     /// Checks the disk of a path that a container is about to use, and remembers it. With `is_recursive`, it does the same for the
     /// disks that are mounted below the path.
     pub fn use_path(&self, path: &Path, is_recursive: bool) -> Result<()> {

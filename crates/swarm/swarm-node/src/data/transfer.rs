@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use axum::body::Body;
 use bytes::Bytes;
 use engine::Engine;
+use engine_types::container::MountPoint;
 use engine_types::volume::CreateRequest;
 use engine_types::{Error, Filters, Result};
 use futures_util::TryStreamExt as _;
@@ -23,7 +24,7 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use super::blocking::blocking;
 use super::ledger::{ImageVolume, Ledger};
-use super::storage::{Storage, is_vacant, locate};
+use super::storage::{Storage, is_on_share, is_vacant, locate, within_deadline};
 
 const CHUNK: usize = 256 << 10;
 pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
@@ -85,23 +86,33 @@ async fn check_users(
     name: &str,
     is_in_the_way: impl Fn(Access) -> bool,
 ) -> Result<()> {
-    let path = Path::new(name);
+    let (path, is_volume) = match locate(engine, name).await? {
+        Storage::Volume(path) => (path, true),
+        Storage::Folder(path) => (path, false),
+        _ => return Ok(()),
+    };
+    let real = blocking(move || Ok(without_links(&path))).await?;
     for container in engine.list(true, None, false, &Filters::default()).await? {
         let is_task = container
             .labels
             .is_some_and(|labels| labels.contains_key(TASK_LABEL));
         for mount in container.mounts.iter().flatten() {
-            let is_above = mount.r#type == "bind"
-                && path.starts_with(&mount.source)
-                && !is_system_folder(&mount.source);
-            let overlaps =
-                path.is_absolute() && (Path::new(&mount.source).starts_with(path) || is_above);
             let access = Access {
                 is_task,
                 is_running: ["running", "paused", "restarting"].contains(&container.state.as_str()),
                 writes: mount.rw,
             };
-            if (overlaps || mount.name == name) && is_in_the_way(access) {
+            if !is_in_the_way(access) {
+                continue;
+            }
+            // A link or a bound volume gives a folder another name. A mount that does not answer is on a file server.
+            let source = within_deadline(real_source(engine, mount)).await;
+            let source = source.unwrap_or_else(|_| PathBuf::from(&mount.source));
+            let is_above = !is_volume
+                && source.is_absolute()
+                && real.starts_with(&source)
+                && !is_system_folder(&mount.source);
+            if source.starts_with(&real) || is_above || mount.name == name {
                 let user = container
                     .names
                     .iter()
@@ -109,13 +120,36 @@ async fn check_users(
                     .next()
                     .unwrap_or(&container.id);
                 let user = user.trim_prefix('/');
+                let advice = if is_task {
+                    "stop its service"
+                } else {
+                    "remove it"
+                };
                 return Err(Error::conflict(format!(
-                    "container {user} uses {name}: remove it first"
+                    "container {user} uses {name}: {advice} first"
                 )));
             }
         }
     }
     Ok(())
+}
+
+/// Returns the folder of the host that a mount shows.
+async fn real_source(engine: &Engine, mount: &MountPoint) -> Result<PathBuf> {
+    let mut source = PathBuf::from(&mount.source);
+    if mount.r#type == "volume" {
+        if mount.driver != "local" {
+            return Ok(source);
+        }
+        match locate(engine, &mount.name).await? {
+            Storage::Volume(path) | Storage::Folder(path) => source = path,
+            _ => return Ok(source),
+        }
+    }
+    if is_on_share(&source).await? {
+        return Ok(source);
+    }
+    blocking(move || Ok(without_links(&source))).await
 }
 
 struct ChunkWriter(mpsc::Sender<Result<Bytes>>);
@@ -135,6 +169,7 @@ impl Write for ChunkWriter {
 /// Sends a pass of a volume or folder for each of the `orders`.
 pub async fn send(engine: &Engine, name: &str, orders: Body) -> Result<engine::Chunks> {
     let path = path_of(name, locate(engine, name).await?)?;
+    engine.check_disks_below(&path).await?;
     check_users(engine, name, |user| {
         user.is_running && user.writes && !user.is_task
     })

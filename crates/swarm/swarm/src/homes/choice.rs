@@ -134,9 +134,14 @@ impl<'a> Atlas<'a> {
         for mut mount in mounts {
             if user.is_job() || mount.is_read_only && may_be_backup {
                 mount.place = self.enclosing(&mount.place);
-                for inner in self.enclosed(spec, &mount) {
-                    let nodes = self.choose(spec, &user, &inner);
+                let enclosed = self.enclosed(spec, &mount);
+                for inner in &enclosed {
+                    let nodes = self.choose(spec, &user, inner);
                     holders.extend(nodes.into_iter().map(|node| (inner.place.clone(), node)));
+                }
+                // Other nodes may have the outer folder only for the sake of the inner ones.
+                if !enclosed.is_empty() && !has_claim(&mount) {
+                    continue;
                 }
             }
             let nodes = self.choose(spec, &user, &mount);

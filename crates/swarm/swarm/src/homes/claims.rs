@@ -78,9 +78,22 @@ fn marks(atlas: &Atlas, claimed: &State, task: &pb::Task) -> Marks {
             marks.unplaced.insert(mount.place);
         }
     }
-    marks.has_image_volumes =
-        !has_opted_out(task) && image_volumes::node_of(claimed, task) == Some(&task.node_id);
+    let is_here = match image_volumes::node_of(claimed, task) {
+        Some(node) => node == task.node_id,
+        // Restored managers may know only the named data beside them.
+        None => returns_to_its_data(atlas, task),
+    };
+    marks.has_image_volumes = is_here && !has_opted_out(task);
     marks
+}
+
+fn returns_to_its_data(atlas: &Atlas, task: &pb::Task) -> bool {
+    let user = User::of(task);
+    let has_written = |place: &Place| {
+        let copy = record::copy(atlas.state, &task.node_id, place);
+        copy.is_some_and(|copy| copy.users.contains(&user))
+    };
+    !user.is_job() && places::written(task).iter().any(has_written)
 }
 
 /// A rejected task has had no container that ran, nor has one that was shut down without a container.

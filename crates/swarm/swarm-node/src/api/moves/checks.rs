@@ -160,6 +160,11 @@ pub async fn parcels(cluster: &Cluster, view: &State, plan: &Plan) -> Result<Vec
             let volume = describe(cluster, plan, &own.from, name).await;
             own.parcel.volume =
                 volume.map_err(|error| error.context(format!("node {}", own.from_name)))?;
+            if own.parcel.volume.is_none() && there == Finding::Missing {
+                return Err(Error::conflict(format!(
+                    "volume {name} has options that its service does not name: create it on node {to} first"
+                )));
+            }
         } else if has_data && !own.parcel.has_old_copy {
             return Err(Error::conflict(format!(
                 "{name} is not empty on node {to}: rename or empty it there"

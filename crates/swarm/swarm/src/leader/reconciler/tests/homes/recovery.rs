@@ -160,6 +160,8 @@ fn restored_managers_find_data_that_was_first_written_after_their_backup() {
                 homes::note_claims(pass, "n2", "h2", &claims)
             });
             assert_eq!(outcome(&mut sim, "db"), "n2");
+            let marks = homes::Marks::of(sim.running("db")[0]).unwrap();
+            assert!(marks.has_image_volumes);
         } else {
             homes::check_release(&sim.state, &sim.state.services["db"]).unwrap_err();
             release(&mut sim, "db", Some("n1"));

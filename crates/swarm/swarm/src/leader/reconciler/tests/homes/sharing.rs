@@ -213,3 +213,18 @@ fn a_backup_of_a_folder_with_data_on_two_nodes_waits_unless_it_names_one() {
     release(&mut sim, "all", Some("n2"));
     assert_eq!(outcome(&mut sim, "all"), "n2");
 }
+
+#[test]
+fn a_job_on_the_folder_above_ignores_nodes_that_have_only_empty_folders_in_it() {
+    let mut sim = start_with(keeper("/srv/db"));
+    for node in ["n1", "n2"] {
+        let name = records::of_node(node);
+        let mut entries = records::read(&sim.state, &name)
+            .cloned()
+            .unwrap_or_default();
+        entries.insert("data/folder//srv".into(), "1 found".into());
+        write(&mut sim, &name, entries);
+    }
+    add_job(&mut sim, "backup", keeper("/srv"));
+    assert_eq!(outcome(&mut sim, "backup"), "n2");
+}
