@@ -10,6 +10,7 @@ use hickory_proto::rr::{Name, RecordType};
 
 use crate::claims::Network;
 use crate::kernel::Namespace;
+use crate::policy::stack_of;
 use crate::site::{Sandbox, Site};
 
 /// More answers than these would overflow a socket's buffer.
@@ -51,7 +52,15 @@ pub fn check(site: &Site, faults: &mut Vec<String>) -> Result<()> {
         }
         // The first network that has a name answers for it.
         for (_, network) in endpoints.iter().rev() {
-            expected.extend(zone(site, client, network));
+            expected.extend(zone(site, client, network, |_| true));
+        }
+        // The names of the client's own stack or project come before those.
+        let project = stack_of(&client.container.config.labels);
+        let is_member = |other: Sandbox| stack_of(&other.container.config.labels) == project;
+        if project.is_some() {
+            for (_, network) in endpoints.iter().rev() {
+                expected.extend(zone(site, client, network, is_member));
+            }
         }
         expected.retain(|name, addresses| {
             addresses.len() <= ADDRESSES && Name::from_ascii(name).is_ok()
@@ -75,8 +84,13 @@ pub fn check(site: &Site, faults: &mut Vec<String>) -> Result<()> {
     Ok(())
 }
 
-/// Derives the names of a network from the containers that run on it.
-fn zone(site: &Site, client: Sandbox, network: &Network) -> Zone {
+/// Derives the names of a network from the chosen containers that run on it.
+fn zone(
+    site: &Site,
+    client: Sandbox,
+    network: &Network,
+    is_chosen: impl Fn(Sandbox) -> bool,
+) -> Zone {
     let mut zone = Zone::new();
     let mut add = |name: &str, addresses: &[IpAddr]| {
         zone.entry(name.to_lowercase())
@@ -85,7 +99,7 @@ fn zone(site: &Site, client: Sandbox, network: &Network) -> Zone {
     };
     for sandbox in site
         .sandboxes()
-        .filter(|sandbox| sandbox.container.is_announced())
+        .filter(|sandbox| sandbox.container.is_announced() && is_chosen(*sandbox))
     {
         let container = sandbox.container;
         let Some(endpoint) = sandbox.endpoint_beside(&client, network) else {

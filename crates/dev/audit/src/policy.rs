@@ -179,7 +179,7 @@ fn is_service(name: &str, stack: Option<&String>, labels: &Labels) -> bool {
     }
 }
 
-fn stack_of(labels: &Labels) -> Option<&String> {
+pub fn stack_of(labels: &Labels) -> Option<&String> {
     let project = labels.get("com.docker.compose.project");
     labels.get("com.docker.stack.namespace").or(project)
 }

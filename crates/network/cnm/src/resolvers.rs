@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use dns::{DockersNames, Stats, Upstream};
@@ -43,7 +44,10 @@ pub struct Resolver {
     /// By the id of the network that they come before.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub dockers_names: BTreeMap<String, DockersNames>,
+    /// The sandbox's stack or Compose project.
+    pub project: Option<String>,
     pub upstreams: Vec<Upstream>,
+    pub timeout: Option<Duration>,
     pub ndots_set: bool,
     /// Docker's resolver has the same address. The process then redirects the queries itself, so that they go there again when it dies.
     pub is_before_docker: bool,

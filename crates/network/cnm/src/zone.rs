@@ -78,6 +78,13 @@ impl Named {
             let names = std::iter::once(&service.name).chain(&service.aliases);
             shared.extend(names.map(|n| n.to_lowercase()).filter(|n| !n.is_empty()));
             own.extend(shared.iter().map(|name| format!("tasks.{name}")));
+            let stack = policy::stack_by_aliases(&service.name, &service.aliases);
+            if !stack.is_empty() {
+                for alias in &service.aliases {
+                    shared.push(dns::project_name(stack, alias));
+                    own.push(dns::project_name(stack, &format!("tasks.{alias}")));
+                }
+            }
         }
         let mut listing = Listing::default();
         let mut add = |names: &[String], address: IpAddr| {

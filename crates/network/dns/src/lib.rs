@@ -18,10 +18,11 @@
 //!
 //! * Queries for known names never leave the host, whatever record type they ask for.
 //! * The TTL is [`TTL`] instead of 600 s.
-//! * An upstream that does not answer delays the reply by a fraction of a second instead of 4 s.
+//! * Upstreams get the time that glibc gives them, instead of 4 s, and a lost query is repeated.
+//! * The names of a container's own stack or Compose project come first.
 //! * With too many queries at once, the busiest client loses its oldest ones. Docker refuses new queries of all clients.
 //! * Equal questions are forwarded only once, so that a loop between this resolver and an upstream ends.
-//! * Replies of upstreams are cached, including negative ones (RFC 2308).
+//! * Replies of the first upstream are cached, including negative ones (RFC 2308).
 //!
 //! This crate does not validate DNSSEC, and it does not decide which names exist: `cnm` does.
 //!
@@ -55,6 +56,6 @@ pub use gate::{Gate, Permission};
 pub use resolver::Resolver;
 pub use stats::{Stats, stats};
 pub use upstream::{Dial, Interface, Upstream, connect};
-pub use view::{DockersNames, NetworkView, SUFFIX, View, fallback_name, local_name};
+pub use view::{DockersNames, NetworkView, SUFFIX, View, fallback_name, local_name, project_name};
 pub use wire::{Resolution, srv_domain};
 pub use zone::{Listing, SharedZone, Zone};

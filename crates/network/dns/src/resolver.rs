@@ -38,7 +38,7 @@ static CONNECTIONS: LazyLock<Strangers> = LazyLock::new(|| {
 static RESOLVERS: AtomicU64 = AtomicU64::new(0);
 /// Large enough for bursts of queries. The kernel may grant less.
 const RECEIVE_BUFFER: usize = 1 << 20;
-/// Longer than any query takes.
+/// Clients have repeated their queries by then.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// All resolvers renew at the same moments, so that an idle process wakes up rarely.
@@ -177,7 +177,7 @@ impl Server {
                     Decision::Forward(query) => query,
                     Decision::Ignore => return,
                 };
-                let shared = query.write_forwarded(question) && !view.is_before_docker;
+                let shared = query.write_forwarded(question) && view.may_cache();
                 let limit = query.udp_limit();
                 if shared && view.cache.answer(now, question, &query, limit, response) {
                     admit(&view, response);
@@ -245,8 +245,9 @@ impl Server {
             .get(&upstream)
             .is_none_or(UpstreamSocket::is_stale)
         {
+            let timeout = self.view.load().timeout();
             let (socket, task) =
-                UpstreamSocket::new(upstream, self.dial.clone(), self.received.clone());
+                UpstreamSocket::new(upstream, timeout, self.dial.clone(), self.received.clone());
             self.socket_tasks.spawn(task);
             self.upstream_sockets.insert(upstream, socket);
         }

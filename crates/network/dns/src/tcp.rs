@@ -45,18 +45,18 @@ pub(crate) async fn serve(
     Ok(())
 }
 
-/// Answers from the cache, with the first good reply of an upstream, or with SERVFAIL.
+/// Answers from the cache, with the reply of the first upstream that works, or with SERVFAIL.
 async fn forward(query: &Query<'_>, view: &View, dial: &Arc<dyn Dial>, out: &mut Vec<u8>) {
     let limit = Transport::Tcp.limit(query);
     let mut question = Vec::new();
-    let shared = query.write_forwarded(&mut question) && !view.is_before_docker;
+    let shared = query.write_forwarded(&mut question) && view.may_cache();
     if shared && view.cache.answer(now(), &question, query, limit, out) {
         return;
     }
     let forwarded = [&query.bytes[..2], &question].concat();
-    match ask_upstreams(&forwarded, &view.usable_upstreams(), dial).await {
-        Some(reply) => {
-            if shared {
+    match ask_upstreams(&forwarded, view, dial).await {
+        Some((index, reply)) => {
+            if shared && index == 0 {
                 view.cache.insert(now(), &question, &reply);
             }
             wire::write_reply(&reply, query, limit, out);
@@ -65,26 +65,29 @@ async fn forward(query: &Query<'_>, view: &View, dial: &Arc<dyn Dial>, out: &mut
     }
 }
 
+/// Returns the reply with the index of its upstream.
 async fn ask_upstreams(
     query: &[u8],
-    upstreams: &[Upstream],
+    view: &View,
     dial: &Arc<dyn Dial>,
-) -> Option<Vec<u8>> {
-    let mut attempts = Attempts::new(now(), upstreams.len());
+) -> Option<(usize, Vec<u8>)> {
+    let upstreams = view.usable_upstreams();
+    let mut attempts = Attempts::new(now(), upstreams.len(), view.timeout());
     let mut requests = JoinSet::new();
     loop {
-        while let Some(index) = attempts.poll_transmit(now()) {
-            let (dial, query, upstream) = (dial.clone(), query.to_vec(), upstreams[index]);
+        if let Some(index) = attempts.poll_transmit(now()) {
+            let dial = dial.clone();
+            let query = query.to_vec();
+            let upstream = upstreams[index];
             requests.spawn(async move { (index, ask(&query, upstream, dial).await) });
         }
-        if attempts.has_failed(now()) {
-            return None;
-        }
+        let current = attempts.current()?;
         tokio::select! {
             () = tokio::time::sleep_until(attempts.poll_timeout().into()) => {}
             Some(Ok((index, result))) = requests.join_next() => match result {
-                Ok(reply) if wire::is_reply_to(query, &reply) && !wire::is_failure(&reply) => return Some(reply),
-                _ => attempts.handle_failure(now(), index),
+                _ if index != current => {}
+                Ok(reply) if wire::is_reply_to(query, &reply) && !wire::is_failure(&reply) => return Some((index, reply)),
+                _ => attempts.handle_failure(now()),
             }
         }
     }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::io::Interest;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -13,8 +14,6 @@ use crate::upstream::{Dial, Upstream};
 /// How long a socket is used for new queries. Then another one with a new source port takes over: a port that never changes
 /// is easier to guess for an attacker.
 const MAX_AGE: Duration = Duration::from_secs(2);
-/// How long the old socket then still waits for replies: longer than any query takes.
-const LINGER: Duration = Duration::from_secs(5);
 /// Maximum number of queries that wait until the socket is open. More are lost, like any datagram may be.
 const QUEUE: usize = 256;
 
@@ -28,9 +27,11 @@ pub(crate) struct UpstreamSocket {
 }
 
 impl UpstreamSocket {
-    /// Returns the socket's handle, and the future that opens and serves the socket.
+    /// Returns the socket's handle, and the future that opens and serves the socket. The socket outlasts its last query by
+    /// twice the `timeout`, which is longer than any upstream's turn.
     pub fn new(
         upstream: Upstream,
+        timeout: Duration,
         dial: Arc<dyn Dial>,
         received: mpsc::Sender<Received>,
     ) -> (Self, impl Future<Output = ()> + Send) {
@@ -40,7 +41,7 @@ impl UpstreamSocket {
             stale_at: Instant::now() + MAX_AGE,
         };
         let task = async move {
-            if let Err(error) = run(upstream, dial, queue, &received).await {
+            if let Err(error) = run(upstream, timeout, dial, queue, &received).await {
                 tracing::debug!(server = %upstream.addr, %error, "DNS upstream is unreachable");
                 let _ = received.send((upstream, Err(error))).await;
             }
@@ -63,6 +64,7 @@ impl UpstreamSocket {
 /// upstream.
 async fn run(
     upstream: Upstream,
+    timeout: Duration,
     dial: Arc<dyn Dial>,
     mut queue: mpsc::Receiver<Vec<u8>>,
     received: &mpsc::Sender<Received>,
@@ -70,15 +72,19 @@ async fn run(
     let opened = tokio::task::spawn_blocking(move || dial.udp(upstream)).await??;
     opened.set_nonblocking(true)?;
     let socket = tokio::net::UdpSocket::from_std(opened)?;
-    let end = Instant::now() + MAX_AGE + LINGER;
+    let end = Instant::now() + MAX_AGE + timeout * 2;
     loop {
         tokio::select! {
             () = tokio::time::sleep_until(end) => return Ok(()),
             Some(query) = queue.recv() => {
                 socket.send(&query).await?;
             }
-            ready = socket.readable() => {
-                ready?;
+            // An ICMP error does not make the socket readable.
+            ready = socket.ready(Interest::READABLE | Interest::ERROR) => {
+                if ready?.is_error() {
+                    let error = socket.take_error()?;
+                    return Err(error.unwrap_or_else(|| io::ErrorKind::ConnectionRefused.into()));
+                }
                 while let Some(reply) = receive(&socket)? {
                     if received.send((upstream, Ok(reply))).await.is_err() {
                         return Ok(());

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use crate::attempts::DEFAULT_TIMEOUT;
 use crate::cache::Cache;
 use crate::gate::Gate;
 use crate::upstream::Upstream;
@@ -22,6 +24,11 @@ pub fn fallback_name(alias: &str) -> String {
     format!("~{alias}")
 }
 
+/// Returns the entry in a zone by which the members of a stack or Compose project find their own service.
+pub fn project_name(project: &str, alias: &str) -> String {
+    format!("{project}/{alias}").to_lowercase()
+}
+
 /// Lower-case names on Docker's own networks, with their addresses. Docker answers for a name that has none here.
 pub type DockersNames = BTreeMap<String, Vec<IpAddr>>;
 
@@ -32,7 +39,11 @@ pub struct View {
     pub sandbox: String,
     /// In search order.
     pub networks: Vec<NetworkView>,
+    /// The sandbox's stack or Compose project, whose names come before those of strangers.
+    pub project: Option<String>,
     pub upstreams: Vec<Upstream>,
+    /// The `options timeout` of `resolv.conf`, if it has one.
+    pub timeout: Option<Duration>,
     /// Replies of the upstreams. Views can share a cache if they ask the same servers from the same namespace.
     pub cache: Arc<Cache>,
     /// Whether the user set `ndots`. If so, single-label names are not forwarded.
@@ -53,12 +64,20 @@ pub struct NetworkView {
     pub dockers_names: DockersNames,
 }
 
+/// The names among which a lookup searches, on all networks.
+#[derive(Clone, Copy)]
+enum Round {
+    Links,
+    Project,
+    All,
+}
+
 impl View {
     /// Returns the addresses of `name`, which is in lower case and without a dot at the end. Returns `None` if the
     /// name is unknown.
     ///
-    /// `a.b.c` is looked up as a name, then as `a.b` in network `c`, then as `a` in network `b.c`, each time first among the
-    /// links. The first match counts, even if it has no address of the wanted family.
+    /// `a.b.c` is looked up as a name, then as `a.b` in network `c`, then as `a` in network `b.c`. Each time, the links come first,
+    /// and then the names of the sandbox's project. The first match counts, even if it has no address of the wanted family.
     pub fn lookup(&self, name: &str) -> Option<Vec<IpAddr>> {
         let whole = name;
         let name = name.trim_suffix(SUFFIX);
@@ -66,11 +85,13 @@ impl View {
         let qualified = dots.map(|(dot, _)| (&name[..dot], Some(&name[dot + 1..])));
         for (host, network) in std::iter::once((name, None)).chain(qualified) {
             let is_in = |zone: &Zone| network.is_none_or(|n| zone.network.eq_ignore_ascii_case(n));
-            for links in [true, false] {
+            let own = self.project.as_ref().map(|own| project_name(own, host));
+            for round in [Round::Links, Round::Project, Round::All] {
                 for network_view in &self.networks {
-                    let name = match network_view.links.get(host) {
-                        Some(name) if links => name,
-                        None if !links => host,
+                    let name = match (round, network_view.links.get(host), &own) {
+                        (Round::Links, Some(target), _) => target,
+                        (Round::Project, None, Some(own)) => own,
+                        (Round::All, None, _) => host,
                         _ => continue,
                     };
                     if host == whole
@@ -109,6 +130,20 @@ impl View {
         })
     }
 
+    /// Whether the upstreams' replies may be cached. systemd-resolved has its own cache, which it empties when a VPN starts.
+    pub(crate) fn may_cache(&self) -> bool {
+        let first = self.upstreams.first();
+        !self.is_before_docker && first.is_none_or(|first| first.addr.ip() != SYSTEMD_STUB)
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        // Docker's resolver gives its first server four seconds, whatever the option says.
+        if self.is_before_docker {
+            return DEFAULT_TIMEOUT;
+        }
+        self.timeout.unwrap_or(DEFAULT_TIMEOUT)
+    }
+
     /// Lists the upstreams except this resolver itself.
     pub(crate) fn usable_upstreams(&self) -> Vec<Upstream> {
         let own = |upstream: &&Upstream| {
@@ -120,3 +155,4 @@ impl View {
 
 /// The address at which the sandbox reaches this resolver.
 const OWN_ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 11));
+const SYSTEMD_STUB: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 53));

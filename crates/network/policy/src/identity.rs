@@ -32,7 +32,7 @@ pub(crate) fn is_selectable(key: &str) -> bool {
 }
 
 /// The stack or Compose project that these labels belong to; empty for none.
-pub(crate) fn stack(labels: &BTreeMap<String, String>) -> &str {
+pub fn stack(labels: &BTreeMap<String, String>) -> &str {
     labels
         .get(STACK)
         .or(labels.get(PROJECT))

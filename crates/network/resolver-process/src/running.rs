@@ -186,7 +186,9 @@ impl Running {
         View {
             sandbox: container.into(),
             networks: networks.collect(),
+            project: settings.project.clone(),
             upstreams: settings.upstreams.clone(),
+            timeout: settings.timeout,
             cache: cache.unwrap_or_default(),
             ndots_set: settings.ndots_set,
             is_before_docker: settings.is_before_docker,

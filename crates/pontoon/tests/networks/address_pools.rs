@@ -165,3 +165,24 @@ fn unspecified_subnet_gets_a_free_one_and_keeps_it() {
     h1.ok("docker rm -f c1 && docker network rm n1 n2");
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_stopped_containers_fixed_address_is_given_away_last() {
+    if skip_on_docker("Docker takes the lowest free address") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    h1.ok("docker network create --subnet 10.79.0.0/29 home");
+    h1.ok("docker create --name pihole --network home --ip 10.79.0.2 busybox true");
+    for last in [3, 4, 5, 6, 2] {
+        let name = format!("c{last}");
+        run(&h1, &name, "--network home");
+        let own = h1.ok(&format!("docker exec {name} hostname -i"));
+        assert_eq!(own, format!("10.79.0.{last}"));
+        if last != 2 {
+            h1.ok("docker start -a pihole");
+        }
+    }
+    lab.assert_clean();
+}

@@ -30,6 +30,7 @@ mod images_without_registry;
 mod managers;
 mod moved_nodes;
 mod moves;
+mod names;
 mod nic_offload;
 mod node_local_networks;
 mod nodes;

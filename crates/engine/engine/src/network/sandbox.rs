@@ -1,6 +1,7 @@
 //! A container's sandbox (its network namespace), which exists while the container runs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -103,11 +104,29 @@ impl Inner {
     }
 
     /// Returns the id of the network.
-    pub async fn connect(&self, id: &str, request: ConnectRequest) -> Result<String> {
+    pub async fn connect(&self, id: &str, mut request: ConnectRequest) -> Result<String> {
         let begin = Instant::now();
+        if !request.preallocated && !cnm::model::is_predefined(&request.network) {
+            request.spared = self.fixed_addresses();
+        }
         let network = self.networks.connect(id, request).await?;
         self.metrics.record(Action::Network("connect"), begin);
         Ok(network)
+    }
+
+    /// Lists the addresses that users have chosen for this host's containers, on any network.
+    fn fixed_addresses(&self) -> Vec<IpAddr> {
+        let mut fixed = Vec::new();
+        for container in self.containers.all() {
+            container.with(|record| {
+                let own = record.networks.values().filter(|own| !own.preallocated);
+                for config in own.filter_map(|own| own.settings.ipam_config.as_ref()) {
+                    fixed.extend(config.ipv4_address.get());
+                    fixed.extend(config.ipv6_address.get());
+                }
+            });
+        }
+        fixed
     }
 
     /// For `NetworkMode` `container:<name>`: finds the other container, which may be newer than this one, and takes over its host
@@ -274,7 +293,8 @@ fn sandbox_spec(id: &str, owner: String, record: &Record, dir: PathBuf) -> Resul
         labels: record.own_labels(),
         takes_ipv6_clients: false,
         role: cnm::model::Role::Own,
-        // The controller knows them.
+        // The controller knows these.
+        is_cut_off_from_nameservers: false,
         service_labels: BTreeMap::new(),
     })
 }

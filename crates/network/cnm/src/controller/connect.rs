@@ -1,5 +1,7 @@
 //! Connects containers to networks and disconnects them.
 
+use std::net::IpAddr;
+
 use engine_types::network::EndpointSettings;
 use engine_types::reference::is_exact;
 use engine_types::{Error, ErrorKind, Result};
@@ -33,6 +35,9 @@ pub struct ConnectRequest {
     /// The control plane has allocated the address already, which is in the settings: for tasks of a swarm.
     pub preallocated: bool,
     pub service: Option<ServiceBinding>,
+    /// The fixed addresses of containers that may start later. The endpoint gets one only if no other is free.
+    #[serde(skip)]
+    pub spared: Vec<IpAddr>,
 }
 
 impl Controller {
@@ -283,8 +288,14 @@ async fn join(
     let joined = transition(context, scope, |state, _| {
         let mut sandbox = state.sandbox(container)?.clone();
         check(state, &sandbox, &request.settings)?;
-        let mut endpoint =
-            new_endpoint(state, &sandbox, network, request.settings, given.as_ref())?;
+        let mut endpoint = new_endpoint(
+            state,
+            &sandbox,
+            network,
+            request.settings,
+            given.as_ref(),
+            &request.spared,
+        )?;
         endpoint.service = request.service;
         endpoint.attached = attached;
         sandbox.endpoints.push(endpoint);

@@ -84,7 +84,7 @@ impl Controller {
                 ..EndpointSettings::default()
             },
             preallocated: true,
-            service: None,
+            ..ConnectRequest::default()
         };
         let joined = self.connect(INGRESS_SANDBOX, request).await;
         if joined.is_err() {

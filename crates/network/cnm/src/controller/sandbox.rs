@@ -12,6 +12,7 @@ use super::policy_filter::{hold_maps, keep_filters};
 use super::transition::{TransitionScope, transition};
 use crate::context::Context;
 use crate::model::{Endpoint, Mode, Network, Role, Sandbox, SandboxSpec};
+use crate::resolv_conf::ResolvConf;
 use crate::sandbox::files::write_files;
 use crate::sandbox::legacy_links::update_links;
 use crate::sandbox::resolver::{tell_resolvers, update_resolver};
@@ -30,7 +31,7 @@ pub struct SandboxInfo {
 
 impl Controller {
     /// Creates the sandbox of a container: its namespace and files. [`Self::connect`] adds endpoints.
-    pub async fn sandbox_create(&self, spec: SandboxSpec) -> Result<SandboxInfo> {
+    pub async fn sandbox_create(&self, mut spec: SandboxSpec) -> Result<SandboxInfo> {
         let context = &self.0;
         let container = spec.container_id.clone();
         let _lock = context.lock_sandbox(&container).await;
@@ -42,6 +43,13 @@ impl Controller {
         }
         if let Mode::Container(target) = &spec.mode {
             shared_sandbox(context, target)?;
+        }
+        let names_servers =
+            !spec.dns.is_empty() || !context.resolvers.overrides.nameservers.is_empty();
+        if spec.role.is_own() && spec.mode == Mode::Private && !names_servers {
+            let (conf, _) = ResolvConf::behind_stub()?;
+            let serves_names = spec.ports.iter().any(|port| port.host == Some((53, 53)));
+            spec.is_cut_off_from_nameservers = conf.is_out_of_reach(serves_names);
         }
         let mut sandbox = Sandbox::new(id::random()?, spec);
         let scope = TransitionScope {

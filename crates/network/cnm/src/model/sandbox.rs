@@ -58,6 +58,9 @@ pub struct SandboxSpec {
     pub dns: Vec<String>,
     pub dns_options: Vec<String>,
     pub dns_search: Vec<String>,
+    /// The container cannot ask the host's name servers itself, so it has a resolver on the default bridge too. The controller sets it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cut_off_from_nameservers: bool,
     /// `name:ip`
     pub extra_hosts: Vec<String>,
     /// Whether a sysctl of the container disables IPv6 in its namespace.
@@ -111,6 +114,12 @@ impl SandboxSpec {
             .into_iter()
             .chain(self.service_labels.clone())
             .collect()
+    }
+
+    /// Returns the container's stack or Compose project. Beside Docker, names follow Docker's rules.
+    pub(crate) fn project(&self) -> Option<String> {
+        let project = policy::stack(&self.labels);
+        (self.role.is_own() && !project.is_empty()).then(|| project.to_owned())
     }
 
     pub(crate) fn has_policy(&self) -> bool {

@@ -13,7 +13,7 @@ pub(crate) async fn reserved_subnets(context: &Context) -> Result<Vec<IpNet>> {
     let routes = context.run_in(&Ns::Host, routes).await;
     let mut subnets = routes.unwrap_or_default();
     subnets.extend(&context.config.excluded);
-    let (conf, _) = ResolvConf::of_host()?;
+    let (conf, _) = ResolvConf::behind_stub()?;
     subnets.extend(conf.nameservers.iter().map(|server| IpNet::from(server.ip)));
     Ok(subnets)
 }

@@ -1,5 +1,7 @@
 //! Creates endpoints: checks whether a sandbox may join a network, and allocates addresses.
 
+use std::net::IpAddr;
+
 use engine_types::network::EndpointSettings;
 use engine_types::{Error, Result, id};
 use netstate::Mac;
@@ -67,6 +69,7 @@ pub(crate) fn new_endpoint(
     network: &Network,
     settings: EndpointSettings,
     given: Option<&GivenAddresses>,
+    spared: &[IpAddr],
 ) -> Result<Endpoint> {
     let mut endpoint = Endpoint {
         id: id::random()?,
@@ -116,7 +119,7 @@ pub(crate) fn new_endpoint(
     let former = (fits && !former.is_empty()).then(|| state.allocate(&network.id, &former));
     let allocated = match former {
         Some(Ok(allocated)) => allocated,
-        _ => state.allocate(&network.id, &wanted)?,
+        _ => state.allocate_sparing(&network.id, &wanted, spared)?,
     };
     (endpoint.ipv4, endpoint.ipv6) = (allocated.ipv4, allocated.ipv6);
     if (sandbox.spec.ipv6_disabled && given.is_none())
@@ -200,7 +203,7 @@ pub(crate) fn settle_gateway_endpoint(state: &mut State, sandbox: &mut Sandbox) 
         let bridge = state.resolve(GATEWAY_BRIDGE)?.clone();
         if sandbox.endpoint_on(&bridge.id).is_none() {
             let settings = EndpointSettings::default();
-            let mut endpoint = new_endpoint(state, sandbox, &bridge, settings, None)?;
+            let mut endpoint = new_endpoint(state, sandbox, &bridge, settings, None, &[])?;
             endpoint.is_gateway = true;
             endpoint.names.clear();
             sandbox.endpoints.push(endpoint);

@@ -31,12 +31,18 @@ pub(crate) fn write_files(context: &Context, sandbox: &Sandbox) -> Result<()> {
     if sandbox.is_ingress() || !sandbox.spec.role.is_own() {
         return Ok(());
     }
-    let (hosts, conf) = {
+    let (hosts, conf, has_route) = {
         let state = context.state();
         let conf = resolv_conf(&state, sandbox, &context.resolvers.overrides)?;
-        (hosts(&state, sandbox), conf)
+        (
+            hosts(&state, sandbox),
+            conf,
+            state.has_default_route(sandbox),
+        )
     };
-    write(sandbox, &hosts, &conf.text)
+    // A container without a resolver keeps its servers if the host's have become unreachable for it since its start.
+    let loses_servers = has_route && ResolvConf::parse(&conf.text).nameservers.is_empty();
+    write(sandbox, &hosts, (!loses_servers).then_some(&conf.text))
 }
 
 /// Docker's `hosts`: fixed lines, `--add-host`, legacy links, then the container's name at each of its addresses.
@@ -85,8 +91,12 @@ fn hosts(state: &State, sandbox: &Sandbox) -> String {
         let network = state.network(network);
         network.is_ok_and(|n| !n.ingress && n.name != GATEWAY_BRIDGE)
     };
-    let shown = sandbox.endpoints.iter().filter(|e| is_shown(&e.network));
-    for ip in shown.flat_map(|e| e.ips()) {
+    let mut shown = Vec::from_iter(sandbox.endpoints.iter().filter(|e| is_shown(&e.network)));
+    // A task that only publishes ports needs an address for its name too.
+    if shown.is_empty() {
+        shown.extend(sandbox.endpoints.iter().filter(|e| !e.is_gateway));
+    }
+    for ip in shown.into_iter().flat_map(|e| e.ips()) {
         if ipv6 || ip.is_ipv4() {
             let _ = writeln!(text, "{ip}\t{names}");
         }
@@ -125,7 +135,10 @@ pub(crate) fn resolv_conf(
         _ => Kind::Legacy,
     };
     let ipv6 = sandbox.endpoints.iter().any(|e| e.ipv6.is_some());
-    let (host, source) = ResolvConf::of_host()?;
+    let (host, source) = match kind {
+        Kind::Legacy => ResolvConf::behind_stub()?,
+        Kind::Internal | Kind::Host => ResolvConf::of_host()?,
+    };
     let mut rendered = host.render(source, kind, &overrides, ipv6);
     if kind == Kind::Host
         && overrides.is_empty()
@@ -137,7 +150,7 @@ pub(crate) fn resolv_conf(
 }
 
 /// Writes both files, but keeps a `resolv.conf` that the user has edited.
-fn write(sandbox: &Sandbox, hosts: &str, resolv_conf: &str) -> Result<()> {
+fn write(sandbox: &Sandbox, hosts: &str, resolv_conf: Option<&String>) -> Result<()> {
     let dir = &sandbox.spec.dir;
     let failed = |file: &str| {
         let path = dir.join(file);
@@ -148,6 +161,9 @@ fn write(sandbox: &Sandbox, hosts: &str, resolv_conf: &str) -> Result<()> {
         Mode::Private | Mode::Host => write_hosts(sandbox, hosts).map_err(failed("hosts"))?,
         Mode::Container(_) => return Ok(()),
     }
+    let Some(resolv_conf) = resolv_conf else {
+        return Ok(());
+    };
     let path = dir.join("resolv.conf");
     let hash_path = dir.join("resolv.conf.hash");
     if is_edited(&path, &hash_path) {

@@ -250,6 +250,8 @@ fn settings(context: &Context, state: &State, sandbox: &Sandbox) -> Option<Resol
             Role::Borrowed { .. } => vec![dockers],
             Role::Anchor | Role::Host | Role::HostSide => Vec::new(),
         },
+        project: sandbox.spec.project(),
+        timeout: conf.timeout,
         ndots_set: conf.ndots_set && role.is_own(),
         endpoints: sandbox
             .endpoints

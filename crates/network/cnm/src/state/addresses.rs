@@ -31,6 +31,25 @@ impl State {
         Ok(Allocated { ipv4, ipv6 })
     }
 
+    /// Like [`Self::allocate`], but takes one of `spared` only if it is wanted, or if no other address is free.
+    pub fn allocate_sparing(
+        &mut self,
+        network: &str,
+        wanted: &[IpAddr],
+        spared: &[IpAddr],
+    ) -> Result<Allocated> {
+        let mut held = Vec::new();
+        for address in spared.iter().filter(|address| !wanted.contains(address)) {
+            let space = self.address_space(network, IpNet::from(*address));
+            if space.is_some_and(|space| space.claim(*address).is_ok()) {
+                held.push(IpNet::from(*address));
+            }
+        }
+        let allocated = self.allocate(network, wanted);
+        self.release(network, held);
+        allocated.or_else(|_| self.allocate(network, wanted))
+    }
+
     fn allocate_one(&mut self, id: &str, v6: bool, want: Option<IpAddr>) -> Result<Option<IpNet>> {
         let unknown = || Error::not_found(format!("network {id} not found"));
         let managed = self.network(id).is_ok_and(|n| self.is_managed(n));

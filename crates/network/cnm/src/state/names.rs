@@ -50,7 +50,9 @@ impl State {
         let may_have_one =
             sandbox.ns().is_some() && !sandbox.is_ingress() && sandbox.spec.role != Role::Anchor;
         let has_names = networks.any(|n| n.is_ok_and(|n| self.has_names(n)));
-        may_have_one && (has_names || self.name_rules(sandbox).is_some())
+        let needs_host =
+            sandbox.spec.is_cut_off_from_nameservers && self.has_default_route(sandbox);
+        may_have_one && (has_names || needs_host || self.name_rules(sandbox).is_some())
     }
 
     /// The names of an endpoint of this host, as long as its container can be found by them.
@@ -70,8 +72,15 @@ impl State {
             value.and_then(engine_types::syntax::parse_bool) == Some(true)
         };
         let mut aliases = others.to_vec();
+        // A task's aliases belong to its service, and the zone derives its stack from them.
+        if let Some(project) = sandbox.spec.project()
+            && service.name.is_empty()
+        {
+            let own = endpoint.settings.aliases.iter().flatten();
+            aliases.extend(own.map(|alias| dns::project_name(&project, alias)));
+        }
         if sandbox.spec.is_unready && self.network(&endpoint.network).is_ok_and(prefers_healthy) {
-            aliases = Vec::from_iter(others.iter().map(|alias| dns::fallback_name(alias)));
+            aliases = Vec::from_iter(aliases.iter().map(|alias| dns::fallback_name(alias)));
         }
         Some(NameRecord {
             name: name.clone(),

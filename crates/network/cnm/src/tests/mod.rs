@@ -584,6 +584,7 @@ impl World {
             });
         let view = dns::View {
             networks: networks.collect(),
+            project: resolver.project.clone(),
             ..dns::View::default()
         };
         let found = view.lookup(name).unwrap_or_default();

@@ -12,7 +12,7 @@ use std::time::Instant;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use crate::attempts::{Attempts, UnresponsiveUpstreams};
+use crate::attempts::Attempts;
 use crate::cache::Cache;
 use crate::upstream::Upstream;
 use crate::view::View;
@@ -45,7 +45,6 @@ pub(crate) struct Forwarder<C> {
     client_queries: BTreeMap<u64, ClientQuery<C>>,
     by_client: BTreeMap<C, BTreeSet<u64>>,
     arrivals: u64,
-    unresponsive: UnresponsiveUpstreams,
     transmits: VecDeque<Transmit>,
     replies: VecDeque<Reply<C>>,
 }
@@ -68,6 +67,11 @@ impl UpstreamQuery {
     fn question(&self) -> &[u8] {
         &self.query[2..]
     }
+
+    fn waits_for(&self, upstream: Upstream) -> bool {
+        let current = self.attempts.current();
+        current.is_some_and(|index| self.upstreams[index] == upstream)
+    }
 }
 
 /// A client's query that waits for an answer.
@@ -88,7 +92,6 @@ impl<C: Copy + Ord> Forwarder<C> {
             client_queries: BTreeMap::new(),
             by_client: BTreeMap::new(),
             arrivals: 0,
-            unresponsive: UnresponsiveUpstreams::default(),
             transmits: VecDeque::new(),
             replies: VecDeque::new(),
         }
@@ -128,33 +131,24 @@ impl<C: Copy + Ord> Forwarder<C> {
         self.send_next(now, id);
     }
 
-    /// Handles a datagram from an upstream. It is ignored unless it answers a query that was sent to this upstream.
+    /// Handles a datagram from an upstream. It is ignored unless it answers a query that waits for this upstream.
     pub fn handle_reply(&mut self, now: Instant, upstream: Upstream, reply: &[u8]) {
-        self.unresponsive.handle_response(&upstream);
         let Some(id) = reply.first_chunk().map(|id| u16::from_be_bytes(*id)) else {
             return;
         };
         let Some(query) = self.upstream_queries.get_mut(&id) else {
             return;
         };
-        let Some(index) = query.upstreams.iter().position(|u| *u == upstream) else {
-            return;
-        };
-        if !wire::is_reply_to(&query.query, reply) {
+        if !query.waits_for(upstream) || !wire::is_reply_to(&query.query, reply) {
             return;
         }
         if wire::is_failure(reply) {
-            query.attempts.handle_failure(now, index);
+            query.attempts.handle_failure(now);
             self.send_next(now, id);
             return;
         }
-        for index in query.attempts.unresponsive(now) {
-            if query.upstreams[index] != upstream {
-                self.unresponsive
-                    .handle_unresponsive(now, query.upstreams[index]);
-            }
-        }
-        if query.shared {
+        // A later server's answer holds only until the first one works again.
+        if query.shared && query.attempts.current() == Some(0) {
             query.cache.insert(now, query.question(), reply);
         }
         self.finish(id, |query| {
@@ -168,10 +162,8 @@ impl<C: Copy + Ord> Forwarder<C> {
     pub fn handle_unreachable(&mut self, now: Instant, upstream: Upstream) {
         let mut affected = Vec::new();
         for (id, query) in &mut self.upstream_queries {
-            if let Some(index) = query.upstreams.iter().position(|u| *u == upstream)
-                && query.attempts.is_asked(index)
-            {
-                query.attempts.handle_failure(now, index);
+            if query.waits_for(upstream) {
+                query.attempts.handle_failure(now);
                 affected.push(*id);
             }
         }
@@ -233,18 +225,10 @@ impl<C: Copy + Ord> Forwarder<C> {
             }
         };
         let query = [&id.to_be_bytes(), question].concat();
-        let (upstreams, all_at_once) = self.unresponsive.order(now, &view.usable_upstreams());
-        let mut attempts = Attempts::new(now, upstreams.len());
-        if view.is_before_docker {
-            attempts.wait_for_docker();
-        }
+        let upstreams = view.usable_upstreams();
         let upstream_query = UpstreamQuery {
             query,
-            attempts: if all_at_once {
-                attempts.all_at_once()
-            } else {
-                attempts
-            },
+            attempts: Attempts::new(now, upstreams.len(), view.timeout()),
             upstreams,
             cache: view.cache.clone(),
             shared,
@@ -257,18 +241,18 @@ impl<C: Copy + Ord> Forwarder<C> {
         id
     }
 
-    /// Sends the query to the upstreams that are due, or answers the clients with SERVFAIL if all have failed.
+    /// Sends the query to the upstream that is due, or answers the clients with SERVFAIL if all have failed.
     fn send_next(&mut self, now: Instant, id: u16) {
         let Some(query) = self.upstream_queries.get_mut(&id) else {
             return;
         };
-        while let Some(index) = query.attempts.poll_transmit(now) {
+        if let Some(index) = query.attempts.poll_transmit(now) {
             self.transmits.push_back(Transmit {
                 upstream: query.upstreams[index],
                 bytes: query.query.clone(),
             });
         }
-        if query.attempts.has_failed(now) {
+        if query.attempts.current().is_none() {
             self.finish(id, |query| wire::servfail(query.bytes));
             return;
         }

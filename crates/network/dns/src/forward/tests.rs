@@ -78,18 +78,20 @@ fn only_the_id_changes_on_the_way() {
 }
 
 #[test]
-fn the_next_upstream_is_asked_after_a_failure_or_300_ms() {
-    for rcode in [2, 5] {
+fn the_next_upstream_is_asked_after_a_failure_or_the_timeout() {
+    for rcode in [2, 4, 5] {
         let (mut f, now) = (forwarder(), Instant::now());
         let upstreams = [upstream(1), upstream(2), upstream(3), upstream(4)];
         ask(&mut f, now, 1, &query(7, "a.b"), &view(&upstreams));
         let first = sent(&mut f).remove(0);
         f.handle_reply(now, upstream(1), &reply_to(&first.bytes, rcode));
         assert_eq!(sent(&mut f)[0].upstream, upstream(2));
-        f.handle_timeout(now + 300 * MS);
+        f.handle_timeout(now + 2000 * MS);
+        assert_eq!(sent(&mut f)[0].upstream, upstream(2));
+        f.handle_timeout(now + 2700 * MS);
         assert_eq!(sent(&mut f)[0].upstream, upstream(3));
-        // The late answer of the second still counts.
-        f.handle_reply(now + 400 * MS, upstream(2), &reply_to(&first.bytes, 3));
+        f.handle_reply(now + 3100 * MS, upstream(2), &reply_to(&first.bytes, 0));
+        f.handle_reply(now + 3200 * MS, upstream(3), &reply_to(&first.bytes, 3));
         assert_eq!(replies(&mut f), [(1, reply_to(&query(7, "a.b"), 3))]);
     }
 }
@@ -107,7 +109,7 @@ fn servfail_if_no_upstream_answers() {
     f.handle_reply(now, upstream(1), &reply_to(&out.bytes, 5));
     assert_eq!(replies(&mut f)[0].1[3] & 15, 2);
     ask(&mut f, now, 3, &query(9, "a.b"), &view(&[upstream(1)]));
-    f.handle_timeout(now + 4000 * MS);
+    f.handle_timeout(now + 5000 * MS);
     assert_eq!(replies(&mut f)[0].1[3] & 15, 2);
     assert_eq!(f.poll_timeout(), None);
 }
@@ -301,30 +303,20 @@ fn a_long_reply_is_truncated_for_clients_with_a_small_buffer() {
 }
 
 #[test]
-fn only_the_first_query_waits_for_an_unresponsive_upstream() {
+fn the_first_upstream_counts_again_as_soon_as_it_is_back() {
     let (mut f, now) = (forwarder(), Instant::now());
-    let (unresponsive, working) = (upstream(1), upstream(2));
-    let view = view(&[unresponsive, working]);
-    let first = |f: &mut Forwarder<u8>, at: Instant, name: &str| {
-        ask(f, at, 1, &query(7, name), &view);
-        let out = sent(f);
-        let asked = out.iter().map(|t| t.upstream).collect::<Vec<_>>();
-        (asked, out[0].bytes.clone())
-    };
-    let (asked, bytes) = first(&mut f, now, "a");
-    assert_eq!(asked, [unresponsive]);
-    f.handle_timeout(now + 300 * MS);
-    assert_eq!(sent(&mut f)[0].upstream, working);
-    f.handle_reply(now + 301 * MS, working, &answer_to(&bytes));
-    assert_eq!(first(&mut f, now + 400 * MS, "b").0, [working]);
-    // From time to time it is asked as well, without delaying the answer.
-    assert_eq!(
-        first(&mut f, now + 10_400 * MS, "c").0,
-        [working, unresponsive]
-    );
-    assert_eq!(first(&mut f, now + 10_500 * MS, "d").0, [working]);
-    f.handle_reply(now + 10_600 * MS, unresponsive, b"anything");
-    assert_eq!(first(&mut f, now + 10_700 * MS, "e").0, [unresponsive]);
+    let view = view(&[upstream(1), upstream(2)]);
+    let asked = query(7, "a");
+    ask(&mut f, now, 1, &asked, &view);
+    f.handle_timeout(now + 4500 * MS);
+    let last = sent(&mut f).pop().unwrap();
+    assert_eq!(last.upstream, upstream(2));
+    let later = now + 4501 * MS;
+    f.handle_reply(later, upstream(2), &answer_to(&last.bytes));
+    assert_eq!(replies(&mut f), [(1, answer_to(&asked))]);
+    assert!(!is_cached(&view, later, &asked));
+    ask(&mut f, later, 1, &asked, &view);
+    assert_eq!(sent(&mut f)[0].upstream, upstream(1));
 }
 
 #[test]
@@ -396,6 +388,7 @@ proptest! {
             }
         }
         f.handle_timeout(now + 5000 * MS);
+        f.handle_timeout(now + 10_000 * MS);
         for (client, bytes) in replies(&mut f) {
             let id = u16::from_be_bytes([bytes[0], bytes[1]]);
             prop_assert!(open.remove(&(client, id, bytes[14] - b'0')));

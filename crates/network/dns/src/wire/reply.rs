@@ -107,5 +107,8 @@ pub(crate) fn is_reply_to(query: &[u8], reply: &[u8]) -> bool {
 
 /// Whether the upstream failed or refused to answer, so that another one should be asked.
 pub(crate) fn is_failure(message: &[u8]) -> bool {
-    matches!(reply_code(message), rcode::SERVFAIL | rcode::REFUSED)
+    matches!(
+        reply_code(message),
+        rcode::SERVFAIL | rcode::NOTIMP | rcode::REFUSED
+    )
 }

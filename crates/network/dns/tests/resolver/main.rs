@@ -6,4 +6,5 @@
 )]
 
 mod answer;
+mod glibc;
 mod serve;

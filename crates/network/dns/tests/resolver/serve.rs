@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use dns::{Dial, Listing, NetworkView, Resolver, SharedZone, Upstream, View, Zone};
@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Runs the test's body in a child process with a new network namespace and a loopback device. The namespace is deleted with
 /// the process.
-fn in_namespace(body: impl Future<Output = ()>) {
+pub fn in_namespace(body: impl Future<Output = ()>) {
     if std::env::var_os("DNS_TEST_NAMESPACE").is_some() {
         assert!(
             Command::new("ip")
@@ -130,14 +130,14 @@ fn unresponsive(_: &[u8], _: bool) -> Option<Vec<u8>> {
     None
 }
 
-struct Sandbox {
-    view: Arc<ArcSwap<View>>,
+pub struct Sandbox {
+    pub view: Arc<ArcSwap<View>>,
     zone: SharedZone,
-    addr: SocketAddr,
+    pub addr: SocketAddr,
     resolver: Resolver,
 }
 
-fn sandbox(upstreams: Vec<Upstream>) -> Sandbox {
+pub fn sandbox(upstreams: Vec<Upstream>) -> Sandbox {
     let address = "10.1.0.2".parse().unwrap();
     let c1 = Listing {
         names: vec![("c1".into(), address)],
@@ -214,15 +214,12 @@ fn upstreams_that_refuse_or_do_not_answer_are_skipped() {
         };
         let sandbox = sandbox(vec![refuses, silent, answers]);
         for transport in ["+notcp", "+tcp"] {
-            let start = Instant::now();
             assert_eq!(
                 sandbox
                     .dig(&format!("+short {transport} example.org"))
                     .await,
                 "192.0.2.1\n"
             );
-            // Docker waits 4 s for an unresponsive server. Our exact delays are tested in `attempts`.
-            assert!(start.elapsed() < lab::time_limit(Duration::from_secs(4)));
             sandbox.view.rcu(|view| View {
                 upstreams: vec![unreachable, refuses, answers],
                 ..View::clone(view)
@@ -245,6 +242,20 @@ fn upstreams_that_refuse_or_do_not_answer_are_skipped() {
                 upstreams: vec![refuses, silent, answers],
                 ..View::clone(view)
             });
+        }
+    });
+}
+
+#[lab::test(quick)]
+fn replies_of_systemds_stub_are_not_cached() {
+    in_namespace(async {
+        for (address, expected) in [("127.0.0.2", 1), ("127.0.0.53", 2)] {
+            let (up, asked) = upstream(address, answering).await;
+            let sandbox = sandbox(vec![up]);
+            for _ in 0..2 {
+                assert_eq!(sandbox.dig("+short example.org").await, "192.0.2.1\n");
+            }
+            assert_eq!(asked.load(Ordering::Relaxed), expected, "{address}");
         }
     });
 }

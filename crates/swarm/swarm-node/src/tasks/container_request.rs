@@ -234,6 +234,7 @@ pub fn connections(task: &pb::Task) -> Result<BTreeMap<String, ConnectRequest>> 
                 settings: endpoint_settings(attachment, network_name(network))?,
                 preallocated: true,
                 service: Some(service_binding(task, attachment, network)?),
+                ..ConnectRequest::default()
             };
             Ok((network_name(network).to_owned(), request))
         })
