@@ -1,4 +1,4 @@
-//! What the names of tasks and of stacks' services resolve to.
+//! Resolves the names of tasks and of stacks' services.
 
 use std::collections::BTreeSet;
 
