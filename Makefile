@@ -133,7 +133,8 @@ dist:
 deb: static
 	@scripts/setup deb
 	rm -rf target/debian
-	packaging/build deb $(STATIC) target/debian
+	scripts/runc $(ARCHITECTURE) $(STATIC)-runc
+	RUNC=$(STATIC)-runc packaging/build deb $(STATIC) target/debian
 
 image: static
 	@scripts/setup image

@@ -28,7 +28,8 @@ main() {
 	archive=${line##* }
 	get "$archive"
 	(cd "$dir" && echo "$line" | sha256sum -c >/dev/null) || fail "$archive has a wrong checksum: nothing was installed"
-	tar -xzf "$dir/$archive" -C "$dir" --strip-components 1 "${archive%.tar.gz}/pontoon"
+	# All of it, because only some archives have pontoon-runc.
+	tar -xzf "$dir/$archive" -C "$dir" --strip-components 1
 	"$dir/pontoon" "$@"
 }
 main "$@"

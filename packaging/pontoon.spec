@@ -1,13 +1,19 @@
-# Packages what `packaging/build` has put into the source directory. The program is not changed.
+# Packages what `packaging/build` has put into the source directory. The programs are not changed.
 %global __os_install_post %{nil}
 %global _build_id_links none
+%bcond_with runc
 
 Name: pontoon
 Version: %{pontoon_version}
 Release: 1
 Summary: Docker-compatible container engine with multi-host networking
+%if %{with runc}
+License: Apache-2.0 AND MIT AND BSD-2-Clause AND BSD-3-Clause AND LGPL-2.1-only AND LGPL-2.1-or-later AND MPL-2.0
+%else
 License: Apache-2.0 AND MIT
-Requires: ca-certificates, conmon, procps-ng, (runc or crun), systemd
+Requires: (runc or crun)
+%endif
+Requires: ca-certificates, conmon, procps-ng, systemd
 Requires(pre): shadow-utils
 Recommends: buildah, catatonit, git-core, xz
 
@@ -31,7 +37,7 @@ and docker.socket. Removing this package takes both back.
 cd %{_sourcedir}
 mkdir -p %{buildroot}
 cp -a root/. %{buildroot}
-install -Dm644 -t %{buildroot}/usr/share/doc/pontoon *.md docs/* LICENSE debian/copyright
+install -Dm644 -t %{buildroot}/usr/share/doc/pontoon *.md docs/* LICENSE* debian/copyright
 
 %pre
 #include before-package.sh
@@ -85,6 +91,9 @@ fi
 /usr/lib/systemd/system/docker-.scope.d
 /usr/lib/systemd/system/pontoon.service
 /usr/lib/systemd/system/pontoon.socket
+%if %{with runc}
+/usr/libexec/pontoon
+%endif
 /usr/share/bash-completion/completions/*
 /usr/share/doc/pontoon
 /usr/share/fish/vendor_completions.d/*

@@ -6,7 +6,8 @@ exec_root=$(printf '%s\n' "$roots" | sed -n 2p)
 for state in "$exec_root"/runtime/*/state.json "$exec_root"/runtime/*/status; do
 	[ -e "$state" ] || continue
 	if [ "${state##*/}" = status ]; then runtime=crun; else runtime=runc; fi
-	$runtime --root "$exec_root/runtime" delete --force "$(basename "${state%/*}")" || true
+	# The host may have no other runc than Pontoon's.
+	PATH=/usr/local/libexec/pontoon:/usr/libexec/pontoon:$PATH $runtime --root "$exec_root/runtime" delete --force "$(basename "${state%/*}")" || true
 done
 if [ -d "$exec_root" ]; then
 	pontoon network clear --exec-root "$exec_root" || true
