@@ -1,4 +1,4 @@
-//! Rights of a manager that was removed.
+//! Rights of a manager that was demoted or removed.
 
 use crate::common::swarm::{node_id, swarm_join_as};
 use crate::common::{Shell as _, TestLab, start_daemon, swarm_init, wait_until};
@@ -45,8 +45,12 @@ fn removed_manager_is_refused_also_for_calls_that_it_forwards() {
             "docker node inspect -f '{{{{.ManagerStatus}}}}' {removed}"
         )) == "<nil>"
     });
-    h1.ok(&format!("docker node rm -f {removed}"));
     // 7 is PERMISSION_DENIED.
+    wait_until(20, "the former certificate is refused", || {
+        list_nodes("") == "7"
+    });
+    assert_eq!(list_nodes(&forwarding), "7");
+    h1.ok(&format!("docker node rm -f {removed}"));
     assert_eq!([list_nodes(""), list_nodes(&forwarding)], ["7", "7"]);
     lab.without(&h2).assert_clean();
 }

@@ -310,6 +310,11 @@ impl Store {
         self.send(Input::Message(message))
     }
 
+    /// Whether a message says that it is from a manager that was removed.
+    pub fn is_from_removed(&self, parts: &[Vec<u8>]) -> bool {
+        decode(parts).is_ok_and(|message| self.0.shared.lock().removed.contains(&message.from))
+    }
+
     /// Encrypts all that is on disk with another key. Blocks until that is done. For an external store, see
     /// [`Self::use_shared_key`].
     pub fn replace_key(&self, key: &Key) -> Result<(), Error> {

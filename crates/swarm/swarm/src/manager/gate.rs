@@ -2,7 +2,7 @@
 //!
 //! * A forwarded call counts as its origin's, if the forwarder is a manager of this swarm.
 //! * Whoever is no node of this swarm can only make the small calls that joining needs.
-//! * A call ends when its origin or its forwarder is removed from the swarm.
+//! * A call ends when its origin or its forwarder is removed from the swarm. A manager's subscription also ends when it is demoted.
 //!
 //! Which role may use which service is decided later, by `access`.
 
@@ -24,7 +24,7 @@ use tonic::service::Routes;
 use tower::ServiceExt as _;
 
 use super::forwarded;
-use crate::replica::access::{ANY_NODE, authorize_forwarder, authorize_peer};
+use crate::replica::access::{ANY_NODE, MANAGERS, authorize_forwarder, authorize_peer};
 use crate::replica::grpc_store::ClusterStore;
 use crate::tls::listen::TlsClient;
 
@@ -33,6 +33,11 @@ const PUBLIC: [&str; 3] = [
     "/docker.swarmkit.v1.CA/GetRootCACertificate",
     "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate",
     "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus",
+];
+/// The managers' calls that go on sending the swarm's data.
+const SUBSCRIPTIONS: [&str; 2] = [
+    "/docker.swarmkit.v1.Watch/Watch",
+    "/docker.swarmkit.v1.Logs/SubscribeLogs",
 ];
 /// Enough for the largest certificate request and a token.
 const MAX_GUEST_REQUEST: usize = 20 << 10;
@@ -48,6 +53,21 @@ struct Inner {
     store: Option<Store>,
     /// Wakes open calls and connections, which are too many to wake at each commit.
     blacklist_changed: watch::Sender<()>,
+}
+
+/// The origin and the forwarder of a call, and the roles that they have to keep.
+struct Parties {
+    nodes: Vec<TlsClient>,
+    roles: &'static [&'static str],
+}
+
+impl Parties {
+    fn any_node(peer: &TlsClient) -> Self {
+        Self {
+            nodes: vec![peer.clone()],
+            roles: ANY_NODE,
+        }
+    }
 }
 
 impl Gate {
@@ -78,12 +98,12 @@ impl Gate {
 
     /// Whether the peer is a node of this swarm.
     pub fn knows(&self, peer: &TlsClient) -> bool {
-        self.check(std::slice::from_ref(peer)).is_ok()
+        self.check(&Parties::any_node(peer)).is_ok()
     }
 
     /// Returns when the peer is no node of this swarm any more.
     pub async fn removal(&self, peer: &TlsClient) {
-        self.first_removal(std::slice::from_ref(peer)).await;
+        self.first_refusal(&Parties::any_node(peer)).await;
     }
 
     /// Answers a call on a connection of `peer`.
@@ -104,7 +124,7 @@ impl Gate {
             nodes.push(std::mem::replace(&mut caller, origin));
         }
         let (mut head, mut body) = request.into_parts();
-        match self.check(std::slice::from_ref(&caller)) {
+        match self.check(&Parties::any_node(&caller)) {
             Ok(()) => nodes.push(caller.clone()),
             Err(_) if PUBLIC.contains(&head.uri.path()) => {
                 // Docker's leader does not look for the origin of a call in the blacklist.
@@ -114,18 +134,23 @@ impl Gate {
             Err(refusal) => return Err(refusal),
         }
         head.extensions.insert(caller);
-        let nodes: Arc<[TlsClient]> = nodes.into();
+        let roles = if SUBSCRIPTIONS.contains(&head.uri.path()) {
+            MANAGERS
+        } else {
+            ANY_NODE
+        };
+        let nodes = Arc::new(Parties { nodes, roles });
         let request = Request::from_parts(head, self.guard(body, nodes.clone(), Err));
         let answer = self.0.services.clone().oneshot(request);
-        let Ok(response) = self.unless_removed(&nodes, answer).await?;
+        let Ok(response) = self.unless_refused(&nodes, answer).await?;
         Ok(response.map(|body| self.guard(body, nodes, trailers)))
     }
 
-    /// Passes a body on until one of the nodes is removed. Then `end` makes its last frame.
+    /// Passes a body on until one of the nodes loses its role. Then `end` makes its last frame.
     fn guard(
         &self,
         body: Body,
-        nodes: Arc<[TlsClient]>,
+        nodes: Arc<Parties>,
         end: fn(Status) -> Result<Frame<Bytes>, Status>,
     ) -> Body {
         // A refusal has only headers, and they have to end the stream.
@@ -135,7 +160,7 @@ impl Gate {
         let start = Some((self.clone(), nodes, body));
         let frames = stream::unfold(start, move |state| async move {
             let (gate, nodes, mut body) = state?;
-            match gate.unless_removed(&nodes, body.frame()).await {
+            match gate.unless_refused(&nodes, body.frame()).await {
                 Ok(frame) => Some((frame?, Some((gate, nodes, body)))),
                 Err(refusal) => Some((end(refusal), None)),
             }
@@ -143,21 +168,21 @@ impl Gate {
         Body::new(StreamBody::new(frames))
     }
 
-    /// Returns the result of `work`, unless one of the nodes is removed before there is one.
-    async fn unless_removed<T>(
+    /// Returns the result of `work`, unless one of the nodes loses its role before there is one.
+    async fn unless_refused<T>(
         &self,
-        nodes: &[TlsClient],
+        nodes: &Parties,
         work: impl Future<Output = T>,
     ) -> Result<T, Status> {
         tokio::select! {
             biased;
             // The wake-up may come later than a change that the node must not see any more.
             done = work => self.check(nodes).map(|()| done),
-            refusal = self.first_removal(nodes) => Err(refusal),
+            refusal = self.first_refusal(nodes) => Err(refusal),
         }
     }
 
-    async fn first_removal(&self, nodes: &[TlsClient]) -> Status {
+    async fn first_refusal(&self, nodes: &Parties) -> Status {
         let mut changed = self.0.blacklist_changed.subscribe();
         loop {
             if let Err(refusal) = self.check(nodes) {
@@ -169,10 +194,11 @@ impl Gate {
         }
     }
 
-    fn check(&self, nodes: &[TlsClient]) -> Result<(), Status> {
+    fn check(&self, parties: &Parties) -> Result<(), Status> {
         let state = self.view();
-        let check = |node| authorize_peer(&state, &self.0.cluster_id, node, ANY_NODE).map(drop);
-        nodes.iter().try_for_each(check)
+        let check =
+            |node| authorize_peer(&state, &self.0.cluster_id, node, parties.roles).map(drop);
+        parties.nodes.iter().try_for_each(check)
     }
 
     fn view(&self) -> State {

@@ -5,7 +5,7 @@ use swarm_wire::pb;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::ca::Identity;
-use crate::replica::access::caller;
+use crate::replica::access::{caller, is_worker};
 use crate::replica::grpc_store::ClusterStore;
 use crate::replica::shared_key;
 
@@ -18,7 +18,16 @@ pub(super) struct RaftService {
 }
 
 impl RaftService {
-    fn receive(&self, parts: &[Vec<u8>]) -> Result<(), Status> {
+    /// Only the leader can tell. A follower that catches up may not know of its leader's promotion yet.
+    fn is_demoted(&self, node_id: &str) -> bool {
+        let leads = self.cluster.store.status().borrow().leads;
+        leads && is_worker(&self.cluster.view(), node_id)
+    }
+
+    fn receive(&self, node_id: &str, parts: &[Vec<u8>]) -> Result<(), Status> {
+        if self.is_demoted(node_id) && !self.cluster.store.is_from_removed(parts) {
+            return Err(Status::permission_denied("not a manager any more"));
+        }
         self.cluster
             .store
             .receive(parts)
@@ -48,7 +57,7 @@ impl pb::raft_server::Raft for RaftService {
             let key = key.map_err(|_| Status::invalid_argument("the key has a wrong size"))?;
             shared_key::accept(&self.cluster, &self.identity, Key::new(key)).await?;
         }
-        self.receive(&[request.message])?;
+        self.receive(&caller.node_id, &[request.message])?;
         Ok(Response::new(pb::ProcessRaftMessageResponse {}))
     }
 
@@ -56,6 +65,7 @@ impl pb::raft_server::Raft for RaftService {
         &self,
         request: Request<Streaming<pb::StreamRaftMessageRequest>>,
     ) -> Result<Response<pb::StreamRaftMessageResponse>, Status> {
+        let caller = caller(&request)?;
         let mut stream = request.into_inner();
         let (mut parts, mut size) = (Vec::new(), 0);
         while let Some(part) = stream.message().await? {
@@ -65,7 +75,7 @@ impl pb::raft_server::Raft for RaftService {
             }
             parts.push(part.message);
         }
-        self.receive(&parts)?;
+        self.receive(&caller.node_id, &parts)?;
         Ok(Response::new(pb::StreamRaftMessageResponse {}))
     }
 

@@ -47,15 +47,15 @@ impl Server {
         use pb::watch_server::WatchServer;
 
         let managers = access::require(cluster, MANAGERS);
+        let members = access::require_manager_certificate(cluster);
         let raft = RaftService {
             cluster: cluster.clone(),
             identity: identity.clone(),
         };
         let raft = RaftServer::new(raft).max_decoding_message_size(MAX_RAFT_MESSAGE);
-        let raft = InterceptedService::new(raft, managers.clone());
-        let watch =
-            WatchServer::with_interceptor(WatchService(cluster.store.clone()), managers.clone());
-        let services = Routes::new(HealthServer::with_interceptor(Health, managers))
+        let raft = InterceptedService::new(raft, members.clone());
+        let watch = WatchServer::with_interceptor(WatchService(cluster.store.clone()), managers);
+        let services = Routes::new(HealthServer::with_interceptor(Health, members))
             .add_service(raft)
             .add_service(watch)
             .into_axum_router()

@@ -1,5 +1,5 @@
 //! Who may call which gRPC service: SwarmKit's authorisation by the role (`OU`) and cluster (`O`) in the caller's certificate.
-//! For calls that another manager forwards, `gate` puts the original caller in that manager's place.
+//! A manager's certificate counts only while the store has the node as a manager. For calls that another manager forwards, `gate` puts the original caller in that manager's place.
 
 use std::net::IpAddr;
 
@@ -45,8 +45,46 @@ pub(crate) fn authorize_peer(
     peer: &TlsClient,
     roles: &[&str],
 ) -> Result<Caller, Status> {
-    check(state, cluster_id, peer, roles)
-        .map_err(|status| denied(format!("unauthorized peer role: {}", status_text(&status))))
+    let caller = authorize_certificate(state, cluster_id, peer, roles)?;
+    if !roles.contains(&WORKER) && is_worker(state, &caller.node_id) {
+        return Err(wrong_role(&demoted(&caller.node_id)));
+    }
+    Ok(caller)
+}
+
+fn authorize_certificate(
+    state: &State,
+    cluster_id: &str,
+    peer: &TlsClient,
+    roles: &[&str],
+) -> Result<Caller, Status> {
+    check(state, cluster_id, peer, roles).map_err(|status| wrong_role(&status_text(&status)))
+}
+
+fn wrong_role(reason: &str) -> Status {
+    denied(format!("unauthorized peer role: {reason}"))
+}
+
+/// Like [`require`] for managers, but believes the certificate: this manager may have missed the caller's promotion.
+pub(crate) fn require_manager_certificate(
+    cluster: &ClusterStore,
+) -> impl Interceptor + Clone + Send + Sync + 'static + use<> {
+    let cluster = cluster.clone();
+    move |mut request: Request<()>| {
+        let peer = peer(request.extensions())?;
+        let caller = authorize_certificate(&cluster.view(), &cluster.cluster_id, peer, MANAGERS)?;
+        request.extensions_mut().insert(caller);
+        Ok(request)
+    }
+}
+
+pub(crate) fn is_worker(state: &State, node_id: &str) -> bool {
+    let node = state.nodes.get(node_id);
+    node.is_some_and(|node| node.role() == pb::NodeRole::Worker)
+}
+
+fn demoted(node_id: &str) -> String {
+    format!("node {node_id} is not a manager any more")
 }
 
 /// Checks that `forwarder` may speak for `origin`: it is a manager of this cluster, and was neither
@@ -63,9 +101,8 @@ pub(crate) fn authorize_forwarder(
         .map_err(|status| refused(status_text(&status)))?
         .node_id;
     let is_own_call = origin.subject.as_ref().is_some_and(|s| s.node_id == id);
-    let role = state.nodes.get(&id).map(|node| node.role());
-    if role == Some(pb::NodeRole::Worker) && !is_own_call {
-        return Err(refused(format!("node {id} is not a manager any more")));
+    if is_worker(state, &id) && !is_own_call {
+        return Err(refused(demoted(&id)));
     }
     Ok(())
 }

@@ -50,7 +50,6 @@ async fn forwarder_and_origin_are_checked_by_leader_and_follower() {
     for addr in [swarm.addr(), follower.local_addr().to_string()] {
         for (forwarder, origin, refusal) in [
             (("m", MANAGER, ours), ("o", ours), ""),
-            (("demoted", MANAGER, ours), ("demoted", ours), ""),
             (("demoted", MANAGER, ours), ("o", ours), "not a manager"),
             (("gone", MANAGER, ours), ("o", ours), "gone was removed"),
             (("m", MANAGER, "other"), ("o", ours), "organization"),
@@ -92,6 +91,37 @@ async fn forwarder_and_origin_are_checked_by_leader_and_follower() {
     let request = forwarded(request, &swarm.identity.node_id, ours);
     let mut client = NodeCaClient::new(swarm.channel("gone", MANAGER, ours).await);
     assert_denied(client.issue_node_certificate(request).await, "removed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn demotion_ends_a_managers_rights_before_its_certificate_expires() {
+    let swarm = Swarm::new().await;
+    let channel = swarm
+        .channel("old", MANAGER, &swarm.identity.cluster_id)
+        .await;
+    let entry = pb::watch_request::WatchEntry {
+        kind: "node".into(),
+        action: pb::WatchActionKind::WatchActionCreate.into(),
+        filters: Vec::new(),
+    };
+    let request = pb::WatchRequest {
+        entries: vec![entry],
+        ..Default::default()
+    };
+    let watch = WatchClient::new(channel.clone()).watch(request).await;
+    let mut stream = watch.unwrap().into_inner();
+    stream.message().await.unwrap().unwrap();
+
+    swarm.worker("old").await;
+    let next = timeout(lab::time_limit(SOON), stream.message()).await;
+    assert_denied(next.unwrap(), "not a manager");
+    let mut control = ControlClient::new(channel.clone());
+    let nodes = control.list_nodes(pb::ListNodesRequest::default()).await;
+    assert_denied(nodes, "not a manager");
+    let key = CaClient::new(channel)
+        .get_unlock_key(pb::GetUnlockKeyRequest {})
+        .await;
+    assert_denied(key, "not a manager");
 }
 
 #[tokio::test(flavor = "multi_thread")]
