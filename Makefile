@@ -125,6 +125,8 @@ fixtures:
 static:
 	@scripts/setup build
 	scripts/build-static $(ARCHITECTURE)
+	@scripts/setup deb
+	scripts/runc $(ARCHITECTURE) $(STATIC)-runc
 
 dist:
 	@scripts/setup dist
@@ -133,7 +135,6 @@ dist:
 deb: static
 	@scripts/setup deb
 	rm -rf target/debian
-	scripts/runc $(ARCHITECTURE) $(STATIC)-runc
 	RUNC=$(STATIC)-runc packaging/build deb $(STATIC) target/debian
 
 image: static

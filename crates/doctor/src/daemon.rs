@@ -37,6 +37,8 @@ pub fn check_warnings(report: &mut Report, info: &system::Info) {
             report.warning("routing", cause, advice);
         } else if cause.starts_with("IPv6 clients ") {
             report.warning("firewall", cause, advice);
+        } else if cause.starts_with("overlay traffic crosses ") {
+            report.warning("encryption", cause, advice);
         } else if cause.starts_with("the data root") {
             report.problem("disk", cause, advice);
         } else if cause.starts_with("another host has taken ") {

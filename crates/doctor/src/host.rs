@@ -202,6 +202,13 @@ fn files(report: &mut Report, settings: &Result<Settings>) {
                 .warnings
                 .iter()
                 .for_each(|text| report.warning("settings", text, keep));
+            let file = settings.kept_file.display();
+            let advice = format!(
+                "for the safe default, remove that key from {file}, and restart the daemon"
+            );
+            for text in &settings.kept {
+                report.warning("settings", text, &advice);
+            }
         }
     }
     report.otherwise_ok("settings", "they are valid");

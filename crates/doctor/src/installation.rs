@@ -29,6 +29,13 @@ pub struct Settings {
     pub containers: engine::Defaults,
     /// Whether the daemon accepts containers' packets in iptables' chain FORWARD.
     pub accepts_forwarding: bool,
+    /// Whether the host's input rules decide about published ports.
+    pub obeys_input_rules: bool,
+    /// Whether containers fail to start with a runc that has known escapes.
+    pub refuses_escapes: bool,
+    /// Describes each former behaviour that an upgrade has recorded in `kept_file`.
+    pub kept: Vec<String>,
+    pub kept_file: PathBuf,
     pub mistakes: Vec<String>,
     pub warnings: Vec<String>,
 }

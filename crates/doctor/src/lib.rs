@@ -16,6 +16,7 @@ mod installation;
 mod iptables;
 mod kernel;
 mod nodes;
+mod ports;
 mod programs;
 mod report;
 mod requests;
@@ -52,6 +53,7 @@ pub async fn check(installation: &Installation, address: &str, agent: Option<Str
     // A request would make systemd start a daemon that is stopped.
     if installation.is_daemon_running {
         daemon::check_logs(&mut report, address).await;
+        ports::check(&mut report, address, installation.settings.as_ref().ok()).await;
         routing::check(&mut report, address).await;
         nodes::check(&mut report, address).await;
         services::check(&mut report, address).await;

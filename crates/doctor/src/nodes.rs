@@ -42,6 +42,10 @@ pub async fn check(report: &mut Report, host: &str) {
         }
     };
     check_swarm(report, swarm, nodes.as_ref().err());
+    if let Ok(false) = get::<bool>(host, "/pontoon/encryption").await {
+        let text = "encryption is off: a node with a public address would send in the clear (see pontoon swarm encryption)";
+        report.otherwise_ok("encryption", text);
+    }
     // A worker knows the managers, and the nodes that gossip reaches.
     let mut ports = BTreeMap::<IpAddr, Vec<u16>>::new();
     for manager in swarm.remote_managers.iter().flatten() {

@@ -33,11 +33,19 @@ pub async fn check(report: &mut Report, settings: Option<&Settings>) {
                 "install runc, and remove the setting default-runtime",
             );
             if !engine::can_replace_runc(text) {
-                report.warning(CHECK, "new containers get a crun that is old, faulty or incomplete. Before 1.28, an image may reach the host's files (CVE-2026-47766)", "upgrade crun, or install runc and make it the default runtime");
+                report.warning(
+                    CHECK,
+                    "new containers get a crun that is old, faulty or incomplete",
+                    "upgrade crun, or install runc and make it the default runtime",
+                );
             }
         }
         if name == runtime && version.is_ok() {
-            check_escapes(report, &program);
+            check_escapes(
+                report,
+                &program,
+                settings.is_some_and(|s| s.refuses_escapes),
+            );
         }
         if let Err(error) = version {
             let text = format!("{name} is broken: {} --version: {error}", program.display());
@@ -94,18 +102,25 @@ pub async fn check(report: &mut Report, settings: Option<&Settings>) {
     );
 }
 
-fn check_escapes(report: &mut Report, program: &Path) {
+fn check_escapes(report: &mut Report, program: &Path, is_refused: bool) {
     let escapes = engine::runc_escapes(program);
     if escapes.is_empty() {
         return;
     }
+    if is_refused {
+        let text = format!(
+            "{} has known escapes, so no container starts ({})",
+            program.display(),
+            escapes.join(", ")
+        );
+        return report.problem(CHECK, text, engine::RUNC_ADVICE);
+    }
     let text = format!(
-        "{} is a runc with known escapes: a hostile image or container may take over the host ({})",
+        "{} has known escapes: a hostile image or container may take over the host ({})",
         program.display(),
         escapes.join(", ")
     );
-    let advice = "upgrade its package. If that is not enough, put the latest runc from \
-                  https://github.com/opencontainers/runc/releases into /usr/local/sbin";
+    let advice = "install Pontoon from a release's archive or package, which bring a current runc, and remove the setting default-runtime";
     report.warning(CHECK, text, advice);
 }
 

@@ -9,6 +9,7 @@ use engine_types::{from_reply, volume};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use crate::host::{
     self, Journal, Manual, MeshSettings, OWN_PROGRAM, Step, beside_docker, engine_in_mesh, packages,
@@ -21,6 +22,8 @@ use crate::run::{call, is_installed};
 
 struct Agent {
     manual: Manual,
+    /// The release's runc, unless the host has it already.
+    runc: Option<Vec<u8>>,
     mesh_settings: fn() -> Result<MeshSettings>,
     journal: Journal,
     /// The engine's former settings, and their change.
@@ -40,6 +43,7 @@ struct Agent {
 pub async fn serve(manual: Manual, mesh_settings: fn() -> Result<MeshSettings>) -> Result<()> {
     let mut agent = Agent {
         manual,
+        runc: None,
         mesh_settings,
         journal: Journal::new(progress),
         mesh_change: None,
@@ -147,6 +151,8 @@ impl Agent {
                 let operation = self.operation.as_mut().context("no operation runs")?;
                 return Ok(json!(operation.next_line().await?));
             }
+            Request::WantsRunc(digest) => return Ok(wants_runc(&digest).into()),
+            Request::Runc { length } => self.runc = Some(read_input(length)?),
             Request::Install => self.install().await?,
             Request::AddBuilder if is_installed("buildah") => {}
             Request::AddBuilder => self.journal.apply(&[Step::TryPackage("buildah")])?,
@@ -202,10 +208,7 @@ impl Agent {
             }
             Request::Remove => Journal::new(progress).apply(&self.plan_removal()?)?,
             Request::UpgradePackage { format, length } => {
-                // All of it is read first: what stayed in the pipe would be taken for requests.
-                let mut bytes = Vec::new();
-                io::stdin().take(length).read_to_end(&mut bytes)?;
-                ensure!(bytes.len() as u64 == length, "the package is incomplete");
+                let bytes = read_input(length)?;
                 let file = format!("./new.{format}");
                 std::fs::write(&file, bytes).context("cannot write the package")?;
                 progress("install the new package".into());
@@ -249,7 +252,7 @@ impl Agent {
             !host::has_unit(),
             "Pontoon is installed, but does not answer: see systemctl status pontoon"
         );
-        let steps = host::plan(&self.manual)?;
+        let steps = host::plan(&self.manual, self.runc.as_deref())?;
         progress("check the host".into());
         check(|name| name != "programs" && name != "daemon").await?;
         self.journal.apply(&steps)?;
@@ -265,7 +268,7 @@ impl Agent {
         if is_installed {
             membership = engine_in_mesh::check(&(self.mesh_settings)()?).await?;
         } else if self.is_mesh_for_engine {
-            host::plan(&self.manual)?;
+            host::plan(&self.manual, self.runc.as_deref())?;
             (self.mesh_settings)()?.check_is_new()?;
         } else {
             membership = beside_docker::check().await?;
@@ -308,9 +311,9 @@ impl Agent {
         if beside_docker::is_installed() {
             return beside_docker::upgrade(progress);
         }
-        let mut steps = host::plan(&self.manual)?;
+        let mut steps = host::plan(&self.manual, self.runc.as_deref())?;
         // It could not be taken back.
-        steps.retain(|step| !matches!(step, Step::CorrectRunc));
+        steps.retain(|step| !matches!(step, Step::CorrectRunc { .. }));
         let mut journal = Journal::new(progress);
         let Err(error) = journal.apply(&steps) else {
             return Ok(());
@@ -355,7 +358,7 @@ impl Agent {
                 format: format.into(),
             });
         }
-        host::plan(&self.manual)?;
+        host::plan(&self.manual, self.runc.as_deref())?;
         Ok(Installed::Program)
     }
 
@@ -419,4 +422,20 @@ async fn check(is_chosen: fn(&str) -> bool) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Reads the bytes behind a request. What stayed in the pipe would be taken for requests.
+fn read_input(length: u64) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    io::stdin().take(length).read_to_end(&mut bytes)?;
+    ensure!(bytes.len() as u64 == length, "the file is incomplete");
+    Ok(bytes)
+}
+
+fn wants_runc(digest: &str) -> bool {
+    if packages::own_format().is_some() {
+        return false;
+    }
+    let present = engine::own_runc().and_then(|path| std::fs::read(path).ok());
+    present.is_none_or(|bytes| hex::encode(Sha256::digest(bytes)) != digest)
 }

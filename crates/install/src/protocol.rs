@@ -19,6 +19,12 @@ pub enum Request {
     StartOperation(String),
     /// Answered by [`Operation::next_line`].
     NextLine,
+    /// Answered by whether the host has a use for the release's runc, which has this digest.
+    WantsRunc(String),
+    /// Brings that runc, for a later installation or upgrade. Its bytes follow the line.
+    Runc {
+        length: u64,
+    },
     /// Checks the host, and installs Pontoon unless it runs.
     Install,
     /// Installs what `docker build` needs.

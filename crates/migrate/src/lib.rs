@@ -49,5 +49,6 @@ pub use inventory::{Selector, Side};
 pub use journal::Journal;
 pub use plan::Plan;
 pub use request::{Dockerd, Host, Request, StoreKind};
+pub use roots::KEPT_SETTINGS;
 pub use stored::has_docker_volumes;
 pub use units::are_installed as has_units;

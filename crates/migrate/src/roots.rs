@@ -10,6 +10,9 @@ use crate::folders::{exists, is_same_mount};
 use crate::inventory::Side;
 use crate::node::DataRoots;
 
+/// The file in Pontoon's data root with the settings that keep a former behaviour.
+pub const KEPT_SETTINGS: &str = "kept-settings.json";
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Roots {

@@ -12,6 +12,7 @@ use crate::journal::{Journal, Move, Stage};
 use crate::planner::compare::{addition, change, removal};
 use crate::request::{Host, progress, tolerate, warn_on_error};
 use crate::restore::restore;
+use crate::roots::KEPT_SETTINGS;
 use crate::units;
 
 pub struct Switch<'a, H> {
@@ -166,6 +167,11 @@ impl<H: Host> Switch<'_, H> {
         self.enter(Stage::Moving)?;
         if side == Side::Pontoon {
             data::to_pontoon(&roots, &self.current).await?;
+            if self.current.origin == Side::Docker {
+                // The next daemon then looks for Docker's behaviour that it has to keep.
+                let kept = roots.pontoon.join(KEPT_SETTINGS);
+                disk::remove_file(&kept, disk::Survives::PowerCut)?;
+            }
             // The links of a dockerd on another data root have the same names.
             if self.engines.host.dockerd().is_none() {
                 progress("removing Docker's links and firewall rules");

@@ -17,7 +17,7 @@ use crate::desired::OwnerRows;
 use crate::error::Error;
 use crate::host_firewall::HostFirewall;
 use crate::netns;
-use crate::nftables::forward_filters::ForwardFilters;
+use crate::nftables::forward_filters::HostFilters;
 use crate::reconciler::{Counters, Job, Reconciler};
 use crate::report::{Comparison, FastPathUse, FoundLink, RecentTraffic, SeenFlows, Stats, Traffic};
 use crate::row::nft::Unsupported;
@@ -148,8 +148,16 @@ impl NetState {
     }
 
     /// Tells what other programs' rules do to the packets that the host forwards.
-    pub async fn forward_filters(&self) -> Result<ForwardFilters, Error> {
-        self.call(Reconciler::forward_filters).await?
+    pub async fn host_filters(&self) -> Result<HostFilters, Error> {
+        self.call(Reconciler::host_filters).await?
+    }
+
+    /// Returns when another program has changed one of the host's nftables tables.
+    pub async fn next_firewall_change(&self) {
+        if let Ok(mut changes) = self.call(|reconciler| reconciler.firewall_changes()).await {
+            // This fails if the reconciler has ended, which the caller's next call shows.
+            let _ = changes.changed().await;
+        }
     }
 
     /// Removes all rows of an owner.

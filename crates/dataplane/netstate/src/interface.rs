@@ -13,7 +13,7 @@ use crate::conntrack::delete::ConntrackFilter;
 use crate::desired::OwnerRows;
 use crate::error::Error;
 use crate::handle::NetState;
-use crate::nftables::forward_filters::ForwardFilters;
+use crate::nftables::forward_filters::HostFilters;
 use crate::report::{Comparison, FastPathUse, RecentTraffic, SeenFlows, Stats, Traffic};
 use crate::row::Ns;
 use crate::row::nft::Unsupported;
@@ -29,7 +29,11 @@ pub trait KernelNetwork: Send + Sync + 'static {
     async fn reset_service_flows(&self, gone: GoneAddresses) -> Result<(), Error>;
     async fn has_parent(&self, kind: &'static str, links: Vec<String>) -> Result<bool, Error>;
     async fn link_kind(&self, name: String) -> Result<Option<String>, Error>;
-    async fn forward_filters(&self) -> Result<ForwardFilters, Error>;
+    async fn host_filters(&self) -> Result<HostFilters, Error>;
+    /// See [`NetState::next_firewall_change`].
+    async fn next_firewall_change(&self) {
+        std::future::pending().await
+    }
     fn has_socket_balancing(&self) -> bool;
     fn has_egress_chains(&self) -> bool;
     fn has_bridge_chains(&self) -> bool;
@@ -75,8 +79,11 @@ impl KernelNetwork for NetState {
     async fn link_kind(&self, name: String) -> Result<Option<String>, Error> {
         Self::link_kind(self, name).await
     }
-    async fn forward_filters(&self) -> Result<ForwardFilters, Error> {
-        Self::forward_filters(self).await
+    async fn host_filters(&self) -> Result<HostFilters, Error> {
+        Self::host_filters(self).await
+    }
+    async fn next_firewall_change(&self) {
+        Self::next_firewall_change(self).await;
     }
     fn has_socket_balancing(&self) -> bool {
         Self::has_socket_balancing(self)

@@ -11,6 +11,8 @@
 //! * `POST /pontoon/detach?container=CONTAINER&interface=NAME`
 //! * `GET` and `POST /pontoon/join-tokens?role=ROLE&seconds=N&uses=N`: lists join tokens that end, and makes one
 //! * `POST /pontoon/join-tokens/remove?id=ID`
+//! * `GET /pontoon/closed-ports`: the published ports that the host's firewall closes
+//! * `GET /pontoon/encryption`, `POST /pontoon/encryption?on=`: whether overlay traffic with public addresses is encrypted
 //! * `GET /pontoon/ipv6-clients`, `POST /pontoon/ipv6-clients?on=`: whether IPv6 clients reach the ports of services
 //! * `GET /pontoon/missing-images`: by the name of each manager, the services whose pinned images it lacks
 //! * `GET /pontoon/unlimited-logs`: the containers of Docker or of an older release whose logs do not rotate
@@ -57,9 +59,14 @@ pub fn routes() -> Router<Api> {
         )
         .route("/pontoon/join-tokens/remove", post(remove_join_token))
         .route(
+            "/pontoon/encryption",
+            get(encryption).merge(post(set_encryption)),
+        )
+        .route(
             "/pontoon/ipv6-clients",
             get(ipv6_clients).merge(post(set_ipv6_clients)),
         )
+        .route("/pontoon/closed-ports", get(closed_ports))
         .route("/pontoon/missing-images", get(missing_images))
         .route("/pontoon/unlimited-logs", get(unlimited_logs))
         .route("/pontoon/rotate-keys", post(rotate_keys))
@@ -182,6 +189,15 @@ async fn remove_join_token(State(api): State<Api>, params: Params) -> Reply {
     no_content()
 }
 
+async fn encryption(State(api): State<Api>) -> Reply {
+    ok(&api.backend.cluster.has_encryption().await?)
+}
+
+async fn set_encryption(State(api): State<Api>, params: Params) -> Reply {
+    api.backend.cluster.set_encryption(is_on(&params)?).await?;
+    no_content()
+}
+
 async fn ipv6_clients(State(api): State<Api>) -> Reply {
     ok(&api.backend.cluster.has_ipv6_clients().await?)
 }
@@ -203,6 +219,10 @@ async fn set_ipv6_clients(State(api): State<Api>, params: Params) -> Reply {
 
 async fn missing_images(State(api): State<Api>) -> Reply {
     ok(&api.backend.cluster.missing_images().await?)
+}
+
+async fn closed_ports(State(host): State<Networking>) -> Reply {
+    ok(&host.networks.closed_ports().await?)
 }
 
 async fn unlimited_logs(State(api): State<Api>) -> Reply {

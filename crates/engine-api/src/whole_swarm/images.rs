@@ -5,23 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Router;
 use axum::extract::{Extension, Path, Request, State};
-use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use axum::http::{Method, StatusCode, Uri};
 use axum::response::IntoResponse as _;
 use encodings::percent;
 use engine_types::{Error, ErrorKind, Result};
-use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt as _, stream};
 use placement::index::SHORT_ID;
 use serde_json::{Value, json};
 use swarm_node::NodeEngine;
-use swarm_node::remote::{Answers, LONG_WAIT, lines, read_json, silence};
-use tokio::time::timeout;
+use swarm_node::remote::{Answers, LONG_WAIT};
 
 use super::image_users;
-use super::listing::{self, Parts, WORK_TIMEOUT, Warnings};
+use super::listing::{self, Parts, Warnings};
 use super::messages::{Local, add, items, replace_parameter, target, text};
+use super::pull::{pull, secret};
 use crate::backend::Api;
-use crate::body;
 use crate::params::Params;
 use crate::remote::Nodes;
 use crate::reply::Reply;
@@ -188,6 +185,18 @@ async fn by_name(
     };
     let copies = !path.ends_with("/json") && !path.ends_with("/history");
     match source(&api, &nodes, &names, copies).await? {
+        // The registry password stays on this manager, so the image has to come here.
+        Some(node) if !node.is_own && path.ends_with("/push") && secret(&request).is_some() => {
+            for name in &names {
+                let inspect = format!("/images/{name}/json");
+                let image: Value = nodes.ask(&node.id, Method::GET, &inspect).await?;
+                api.backend
+                    .cluster
+                    .fetch_image_from(&node.id, text(&image, "Id"), name)
+                    .await?;
+            }
+            Ok(local.answer(request).await)
+        }
         Some(node) => Ok(nodes
             .forward(&node.id, &target(request.uri()), request)
             .await?),
@@ -231,70 +240,4 @@ async fn remove(
     let mut seen = BTreeSet::new();
     steps.retain(|step| seen.insert(step.to_string()));
     warnings.reply(&steps)
-}
-
-/// Pulls here and on the active nodes. Shows the progress here, and one line for each other node.
-async fn pull(
-    State(api): State<Api>,
-    Extension(local): Extension<Local>,
-    nodes: Nodes,
-    params: Params,
-    request: Request,
-) -> Reply {
-    let target = target(request.uri());
-    let mut credentials = HeaderMap::new();
-    if let Some(value) = request.headers().get("x-registry-auth") {
-        credentials.insert("x-registry-auth", value.clone());
-    }
-    let response = local.answer(request).await;
-    if params.optional("fromImage").is_none() || !response.status().is_success() {
-        return Ok(response);
-    }
-    let others = FuturesUnordered::new();
-    let mut engines = api.backend.cluster.engines()?;
-    // A node that takes no containers needs no registry password.
-    engines.retain(|node| !node.is_own && node.availability == "active");
-    for node in engines {
-        let nodes = nodes.clone();
-        let target = target.clone();
-        let mut request = Request::default();
-        *request.method_mut() = Method::POST;
-        request.headers_mut().clone_from(&credentials);
-        others.push(async move {
-            let pulled = timeout(WORK_TIMEOUT, pull_on(&nodes, &node, &target, request)).await;
-            let status = match pulled.unwrap_or_else(|_| Err(silence(&node))) {
-                Ok(status) => format!("{}: {status}", node.name),
-                Err(error) => format!("WARNING: not pulled on {}: {error}", node.name),
-            };
-            json!({"status": status})
-        });
-    }
-    Ok(body::json_lines(stream::select(lines(response), others)))
-}
-
-/// Returns the node's last message.
-async fn pull_on(
-    nodes: &Nodes,
-    node: &NodeEngine,
-    target: &str,
-    request: Request,
-) -> Result<String> {
-    let awake = timeout(
-        LONG_WAIT,
-        nodes.ask::<Value>(&node.id, Method::GET, "/version"),
-    );
-    awake.await.map_err(|_| silence(node))??;
-    let response = nodes.send(&node.id, target, request).await?;
-    if !response.status().is_success() {
-        return read_json(response).await;
-    }
-    let last = lines(response)
-        .fold(Value::Null, |_, line| std::future::ready(line))
-        .await;
-    match text(&last, "status").strip_prefix("Status: ") {
-        Some(status) => Ok(status.to_owned()),
-        None => Err(Error::system(
-            last["error"].as_str().unwrap_or("the answer broke off"),
-        )),
-    }
 }

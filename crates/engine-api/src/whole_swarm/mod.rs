@@ -16,6 +16,7 @@ mod listing;
 mod messages;
 mod names;
 mod networks;
+mod pull;
 mod totals;
 mod volumes;
 

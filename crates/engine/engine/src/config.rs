@@ -24,6 +24,8 @@ pub struct Config {
     pub default_runtime: String,
     /// New containers get crun instead, if it works on this host.
     pub prefers_crun: bool,
+    /// No container or build starts with a runc that has known escapes.
+    pub refuses_escapes: bool,
     /// `prefers_crun` also applies in the scopes of systemd, where crun has another layout of cgroups than runc.
     pub crun_under_systemd: bool,
     pub conmon: PathBuf,
@@ -74,6 +76,8 @@ pub struct Defaults {
     pub no_new_privileges: bool,
     /// `builtin`, `unconfined`, or a profile in Docker's JSON format.
     pub seccomp: String,
+    /// `unconfined` or a loaded AppArmor profile; empty for the built-in one.
+    pub apparmor: String,
     pub log: LogConfig,
 }
 
@@ -89,6 +93,7 @@ impl Default for Defaults {
             stop_timeout: 10,
             no_new_privileges: false,
             seccomp: "builtin".to_owned(),
+            apparmor: String::new(),
             log: LogConfig {
                 r#type: "json-file".to_owned(),
                 config: None,

@@ -177,7 +177,7 @@ impl Engine {
 
     /// The program of the default OCI runtime.
     pub fn default_runtime(&self) -> Result<PathBuf> {
-        self.inner.runtimes.binary("")
+        self.inner.runtimes.safe_binary("")
     }
 
     /// The name of the OCI runtime that a new container gets.

@@ -89,7 +89,7 @@ pub use runtime::cgroup::{
 };
 pub use runtime::oci::can_replace_runc;
 pub use runtime::programs::{find_init, find_program};
-pub use runtime::runc_escapes::{escapes_of_runc_release, runc_escapes};
+pub use runtime::runc_escapes::{RUNC_ADVICE, escapes_of_runc_release, own_runc, runc_escapes};
 pub use runtime::systemd::is_booted as has_systemd;
 pub use size::parse_size;
 pub use sockets::{hung_up, unread};

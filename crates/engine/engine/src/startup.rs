@@ -105,8 +105,8 @@ impl Engine {
         let running = Vec::from_iter(
             running.map(|(id, record)| (record.host_config.clone(), engine.inner.bundle(id))),
         );
-        let seccomp = engine.inner.config.defaults.seccomp.clone();
-        tokio::task::spawn_blocking(move || apparmor::update_default(&running, &seccomp));
+        let defaults = engine.inner.config.defaults.clone();
+        tokio::task::spawn_blocking(move || apparmor::update_default(&running, &defaults));
         let restart = engine.recover(loaded.containers).await?;
         engine
             .inner

@@ -59,6 +59,30 @@ impl Credentials {
         Ok(credentials.complete())
     }
 
+    pub fn has_secret(&self) -> bool {
+        let secrets = [
+            &self.password,
+            &self.auth,
+            &self.identity_token,
+            &self.registry_token,
+        ];
+        secrets.iter().any(|secret| !secret.is_empty())
+    }
+
+    /// Whether a token is only another form of these credentials, as some registries issue it.
+    pub(crate) fn are_in(&self, token: &str) -> bool {
+        let decoded = STANDARD.decode(token).unwrap_or_default();
+        let decoded = String::from_utf8_lossy(&decoded);
+        let secrets = [&self.password, &self.identity_token];
+        let mut secrets = secrets.into_iter().filter(|secret| !secret.is_empty());
+        secrets.any(|secret| token.contains(secret) || decoded.contains(secret))
+    }
+
+    /// Returns the header `X-Registry-Auth` for a bearer token.
+    pub fn header_for_token(token: &str) -> String {
+        URL_SAFE.encode(serde_json::json!({"registrytoken": token}).to_string())
+    }
+
     /// Takes user and password out of `auth` if they are not given by themselves.
     pub fn complete(mut self) -> Self {
         if self.username.is_empty()
@@ -242,6 +266,16 @@ mod tests {
         ));
         assert!(!lacks_scope(["Bearer error=invalid_token"].into_iter()));
         check(&[r#"Bearer realm="open"#], bearer("open", ""));
+    }
+
+    #[test]
+    fn a_password_is_found_in_a_token_that_only_encodes_it() {
+        let me = Credentials {
+            password: "open-sesame".into(),
+            ..Credentials::default()
+        };
+        assert!(me.are_in("open-sesame") && me.are_in(&STANDARD.encode("me:open-sesame")));
+        assert!(!me.are_in(&STANDARD.encode("a real token")));
     }
 
     #[test]

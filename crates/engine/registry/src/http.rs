@@ -133,6 +133,10 @@ impl Http {
         }
     }
 
+    pub async fn scoped_token(&self) -> Result<Option<String>> {
+        self.authorizer.scoped_token(self).await
+    }
+
     async fn authorized(&self, mut request: Request, scope: Option<&str>) -> Result<Response> {
         let path = request.url().path();
         let is_content = path.contains("/manifests/")

@@ -221,6 +221,11 @@ fn is_tag(reference: &str) -> bool {
 }
 
 impl Repository {
+    /// Returns a short-lived token for this repository and access alone, if the registry issues tokens.
+    pub async fn token(&self) -> Result<Option<String>> {
+        self.http.scoped_token().await
+    }
+
     /// Asks for the digest of a manifest with HEAD, which rate limits do not count. `None` if the registry does not say.
     pub async fn digest(&self, reference: &str) -> Option<String> {
         let path = format!("/v2/{}/manifests/{reference}", self.path);

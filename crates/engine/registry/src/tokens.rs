@@ -127,6 +127,29 @@ impl Authorizer {
         Ok(request)
     }
 
+    /// Asks for a short-lived token for this authorizer's scopes. Returns `None` if the registry issues none.
+    pub async fn scoped_token(&self, http: &impl Transport) -> Result<Option<String>> {
+        // A token of the user's cannot be traded for a narrower one.
+        if !self.credentials.registry_token.is_empty() {
+            return Ok(None);
+        }
+        let state = self.state.lock().await;
+        let server = self.trusted.last().cloned().unwrap_or_default();
+        let Some(Challenge::Bearer { realm, service, .. }) = state.challenges.get(&server) else {
+            return Ok(None);
+        };
+        let answer = ask(
+            http,
+            &self.credentials,
+            (realm, service),
+            &self.scopes,
+            false,
+        )
+        .await?;
+        let token = answer.token(Instant::now())?.text;
+        Ok((!self.credentials.are_in(&token)).then_some(token))
+    }
+
     /// Asks for a token that can take the place of the user's password. Empty if the registry has none.
     pub async fn identity_token(&self, http: &impl Transport) -> Result<String> {
         let mut state = self.state.lock().await;

@@ -91,6 +91,14 @@ pub fn program(prefix: &str) -> Result<File> {
     })
 }
 
+/// The runc that the release brings.
+pub fn runc(bytes: Vec<u8>) -> File {
+    File {
+        mode: 0o755,
+        ..File::text(format!("{PREFIX}/libexec/pontoon/runc"), bytes)
+    }
+}
+
 pub fn manual(prefix: &str, manual: &Manual) -> Vec<File> {
     let files = manual
         .iter()

@@ -5,7 +5,7 @@ pub mod beside_docker;
 pub(crate) mod engine_in_mesh;
 mod files;
 pub(crate) mod packages;
-mod runc;
+pub mod runc;
 mod steps;
 mod versions;
 
@@ -72,8 +72,8 @@ fn check_host() -> Result<()> {
     Ok(())
 }
 
-/// Returns the steps that install this program, or replace an installed one.
-pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
+/// Returns the steps that install this program, or replace an installed one. `own_runc` is the program that the release brings.
+pub fn plan(manual: &Manual, own_runc: Option<&[u8]>) -> Result<Vec<Step>> {
     check_host()?;
     versions::check_installed()?;
     let is_new = !has_unit();
@@ -83,19 +83,32 @@ pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
     );
 
     let mut steps = Vec::new();
-    if packages::has_former() {
-        steps.push(Step::PurgeFormerPackage);
+    let has_own_runc = own_runc.is_some() || engine::own_runc().is_some();
+    let mut missing = packages::missing(has_own_runc)?;
+    if is_new {
+        missing.extend(packages::missing_apparmor());
     }
-    let missing = packages::missing()?;
-    // The step that adds packages also renews the lists, which may then have a better runc.
-    let may_correct_runc = missing.contains(&"runc")
-        || (!runc::escapes().is_empty()
-            && (is_new || !missing.is_empty() || runc::offer().is_some()));
+    // An upgrade goes on, because its daemon then keeps the host's runc as a setting.
+    let correct_runc = || Step::CorrectRunc {
+        is_required: is_new && !runc::are_escapes_accepted(),
+    };
+    // This comes first, so that a refusal has nothing to take back.
+    if !has_own_runc
+        && !missing.contains(&"runc")
+        && !runc::escapes().is_empty()
+        && (is_new || !missing.is_empty() || runc::offer().is_some())
+    {
+        steps.push(correct_runc());
+    }
+    let lacks_runtime = missing.contains(&"runc") || missing.contains(&"crun");
     if !missing.is_empty() {
         steps.push(Step::AddPackages(missing));
     }
-    if may_correct_runc {
-        steps.push(Step::CorrectRunc);
+    if lacks_runtime {
+        steps.push(correct_runc());
+    }
+    if packages::has_former() {
+        steps.push(Step::PurgeFormerPackage);
     }
     if run("getent", &["group", "docker"]).is_err() {
         steps.push(Step::AddGroup);
@@ -105,6 +118,10 @@ pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
         steps.extend(plan_user());
     }
     let mut wanted = vec![files::program(PREFIX)?];
+    let new_runc = own_runc.map(|bytes| files::runc(bytes.to_vec()));
+    // The daemon chooses its runc when it starts.
+    let gets_first_runc = new_runc.is_some() && engine::own_runc().is_none();
+    wanted.extend(new_runc);
     wanted.extend(files::manual(PREFIX, manual));
     if is_new && !files::flags().path.exists() {
         wanted.push(files::flags());
@@ -121,7 +138,7 @@ pub fn plan(manual: &Manual) -> Result<Vec<Step>> {
     let is_stopped = property(SERVICE, "ActiveState") == "inactive";
     // Podman may have a link there.
     let is_free = is_new && !Path::new("/run/docker.sock").is_symlink();
-    let is_outdated = !runs_this_program(SERVICE);
+    let is_outdated = gets_first_runc || !runs_this_program(SERVICE);
     if !is_stopped && is_outdated {
         check_restart()?;
         steps.push(Step::Restart);
@@ -174,6 +191,8 @@ pub fn plan_removal(manual: &Manual) -> Result<Vec<Step>> {
         paths.push(file.path.clone());
         paths.extend(drop_ins.map(Path::to_owned));
     }
+    let own_runc = files::runc(Vec::new()).path;
+    paths.extend(own_runc.ancestors().take(2).map(Path::to_owned));
     paths.push(PROGRAM.into());
     paths.retain(|path| path.exists());
 

@@ -34,8 +34,9 @@ fn runtime() -> &'static str {
 }
 
 /// Returns the packages that the host lacks.
-pub fn missing() -> Result<Vec<&'static str>> {
-    let mut names = vec![runtime(), "conmon"];
+pub fn missing(has_own_runc: bool) -> Result<Vec<&'static str>> {
+    let mut names = Vec::from_iter((!has_own_runc).then(runtime));
+    names.push("conmon");
     names.retain(|name| !is_installed(name));
     if !has_apt() && !is_installed("dnf") {
         if !names.is_empty() {
@@ -53,6 +54,12 @@ pub fn missing() -> Result<Vec<&'static str>> {
         names.push("ca-certificates");
     }
     Ok(names)
+}
+
+/// Returns the package with `apparmor_parser`, if containers would not start without it.
+pub fn missing_apparmor() -> Option<&'static str> {
+    let is_missing = has_apt() && engine::has_apparmor() && engine::apparmor_parser().is_none();
+    is_missing.then_some("apparmor")
 }
 
 /// Returns the package with an init program for containers, unless the host has it.
@@ -96,9 +103,7 @@ pub fn install(names: &[&str], new: &mut Vec<String>) -> Result<()> {
         .map(drop);
     }
     // One broken source need not be the one that has these packages.
-    static UPDATED: OnceLock<Result<String>> = OnceLock::new();
-    let updated =
-        UPDATED.get_or_init(|| run_when_unlocked("apt-get", &["update", "-q", "--error-on=any"]));
+    let broken_source = update_lists();
     let install = [
         &[
             "install",
@@ -111,11 +116,21 @@ pub fn install(names: &[&str], new: &mut Vec<String>) -> Result<()> {
     ]
     .concat();
     let plan = run("apt-get", &[&install[..], &["--simulate"]].concat());
-    if let (Err(_), Err(cause)) = (&plan, updated) {
+    if let (Err(_), Some(cause)) = (&plan, broken_source) {
         bail!("cannot read the package lists: {cause:#}");
     }
     new.extend(new_in_plan(&plan?));
     run("apt-get", &install).map(drop)
+}
+
+/// Renews apt's lists once, and returns why that has failed. dnf renews its own.
+pub fn update_lists() -> Option<&'static anyhow::Error> {
+    static UPDATED: OnceLock<Result<String>> = OnceLock::new();
+    if !has_apt() {
+        return None;
+    }
+    let update = || run_when_unlocked("apt-get", &["update", "-q", "--error-on=any"]);
+    UPDATED.get_or_init(update).as_ref().err()
 }
 
 /// dpkg and `apt-get update` do not wait for their locks.

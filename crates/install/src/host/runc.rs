@@ -1,12 +1,41 @@
-//! Replaces a runc that has known escapes, if the host's package sources have a better one.
+//! Gets a runc without known escapes: the release's own, or one from the host's package sources.
 
-use anyhow::{Result, ensure};
+use std::os::unix::fs::MetadataExt as _;
 
+use anyhow::{Context as _, Result, ensure};
+
+use super::files::OWN_PROGRAM;
 use super::packages;
 use crate::run::{find, run};
 
+/// The name of runc in a release's archive.
+pub const IN_ARCHIVE: &str = "pontoon-runc";
+
+/// Reads the runc that was unpacked beside this program.
+pub fn beside_program() -> Result<Option<Vec<u8>>> {
+    let program = std::env::current_exe()?;
+    let path = program.with_file_name(IN_ARCHIVE);
+    let Ok(file) = path.symlink_metadata() else {
+        return Ok(None);
+    };
+    // In a folder such as /tmp, another user may have put it there.
+    let owner = std::fs::metadata(OWN_PROGRAM)?.uid();
+    ensure!(
+        file.is_file() && file.uid() == owner && file.mode() & 0o002 == 0,
+        "{} is not a file of this program's owner alone: unpack the archive into a new folder",
+        path.display()
+    );
+    let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(Some(bytes))
+}
+
+/// Whether the service would start containers with a runtime that has known escapes, as when a setting names it.
+pub fn are_escapes_accepted() -> bool {
+    run(OWN_PROGRAM, &["install", "--accepts-escapes"]).is_ok_and(|answer| answer == "true")
+}
+
 pub fn escapes() -> Vec<&'static str> {
-    let program = find("runc");
+    let program = find("runc").or_else(|| find("crun"));
     program.map_or_else(Vec::new, |program| engine::runc_escapes(&program))
 }
 
@@ -33,6 +62,7 @@ pub fn correct() -> Result<()> {
     if escapes().is_empty() {
         return Ok(());
     }
+    packages::update_lists();
     match offer() {
         Some(package) if packages::has_apt() => packages::install(&[&package], &mut Vec::new())?,
         Some(package) => drop(run("dnf", &["upgrade", "-y", &package])?),
@@ -41,8 +71,9 @@ pub fn correct() -> Result<()> {
     let left = escapes();
     ensure!(
         left.is_empty(),
-        "it still has {}. pontoon doctor says where to get a corrected one",
-        left.join(", ")
+        "it still has {}: {}",
+        left.join(", "),
+        engine::RUNC_ADVICE
     );
     Ok(())
 }

@@ -24,8 +24,10 @@ pub enum Step {
     AddPackages(Vec<&'static str>),
     /// A package without which the daemon still works.
     TryPackage(&'static str),
-    /// A failure is only a warning. The upgrade is not taken back.
-    CorrectRunc,
+    /// Unless it is required, a failure is only a warning. The upgrade is not taken back.
+    CorrectRunc {
+        is_required: bool,
+    },
     RemovePackages(Vec<String>),
     /// Its data and settings stay.
     RemoveOwnPackage,
@@ -53,7 +55,7 @@ impl Display for Step {
             Self::RemovePackages(names) => write!(f, "remove the packages {}", names.join(", ")),
             Self::TryPackage(name) => write!(f, "install the package {name}"),
             Self::RemoveOwnPackage => write!(f, "remove Pontoon's packages"),
-            Self::CorrectRunc => write!(f, "upgrade runc if it has known escapes"),
+            Self::CorrectRunc { .. } => write!(f, "upgrade runc if it has known escapes"),
             Self::PurgeFormerPackage => write!(
                 f,
                 "purge the removed package pontoon, but keep its data and settings"
@@ -105,7 +107,7 @@ impl Step {
             }
             Self::TryPackage(name) => Self::AddPackages(vec![name]).apply(undo),
             Self::RemoveOwnPackage => packages::remove_own(false),
-            Self::CorrectRunc => runc::correct(),
+            Self::CorrectRunc { .. } => runc::correct(),
             Self::PurgeFormerPackage => packages::purge_former(),
             Self::TakeDockersPlace => {
                 if is_absent(DOCKERS_SOCKET) {
@@ -258,9 +260,12 @@ impl Journal {
                 step.apply(&mut self.undo)
                     .with_context(|| format!("cannot {step}")),
             ) {
-                (Step::TryPackage(_) | Step::CorrectRunc | Step::AddUser(_), Err(error)) => {
-                    (self.report)(format!("warning: {error:#}"))
-                }
+                (
+                    Step::TryPackage(_)
+                    | Step::CorrectRunc { is_required: false }
+                    | Step::AddUser(_),
+                    Err(error),
+                ) => (self.report)(format!("warning: {error:#}")),
                 (_, result) => result?,
             }
         }

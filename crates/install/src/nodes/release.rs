@@ -1,6 +1,6 @@
 //! Finds the program or package for a host's architecture.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -9,13 +9,22 @@ use sha2::{Digest as _, Sha256};
 use subprocess::Call;
 use tokio::sync::OnceCell;
 
-use crate::host::OWN_PROGRAM;
+use crate::host::{OWN_PROGRAM, runc};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 pub struct Program {
     pub bytes: Vec<u8>,
     pub digest: String,
+}
+
+impl Program {
+    fn new(bytes: Vec<u8>) -> Self {
+        Self {
+            digest: hex::encode(Sha256::digest(&bytes)),
+            bytes,
+        }
+    }
 }
 
 /// The files of this release for one architecture.
@@ -26,6 +35,7 @@ pub struct Platform {
     name: &'static str,
     dir: Option<PathBuf>,
     program: OnceCell<Program>,
+    runc: OnceCell<Option<Program>>,
 }
 
 pub struct Release([Platform; 2]);
@@ -49,6 +59,7 @@ impl Release {
             name,
             dir: dir.clone(),
             program: OnceCell::new(),
+            runc: OnceCell::new(),
         };
         Ok(Self([
             platform("x86_64", "amd64"),
@@ -90,28 +101,46 @@ impl Platform {
 
     pub async fn program(&self) -> Result<&Program> {
         let load = async || {
-            let bytes = self.read_program().await?;
-            Ok(Program {
-                digest: hex::encode(Sha256::digest(&bytes)),
-                bytes,
-            })
+            let bytes = match self.archive()? {
+                Some(archive) => self.unpack(&archive, "pontoon").await?,
+                None => std::fs::read(OWN_PROGRAM)?,
+            };
+            Ok(Program::new(bytes))
         };
         self.program.get_or_try_init(load).await
     }
 
-    async fn read_program(&self) -> Result<Vec<u8>> {
-        let name = format!("pontoon-{VERSION}-linux-{}", self.name);
-        let archive = match self.file(&format!("{name}.tar.gz")) {
-            Err(_) if self.machine == std::env::consts::ARCH => {
-                return Ok(std::fs::read(OWN_PROGRAM)?);
-            }
-            // tar takes a relative path with a colon for another host.
-            archive => std::path::absolute(archive?)?,
+    /// Returns the release's runc. A program that was built from source has none.
+    pub async fn runc(&self) -> Result<Option<&Program>> {
+        let load = async || -> Result<_> {
+            let bytes = match (self.archive()?, runc::beside_program()?) {
+                (Some(archive), _) => self.unpack(&archive, runc::IN_ARCHIVE).await.ok(),
+                (None, None) => engine::own_runc().map(std::fs::read).transpose()?,
+                (None, unpacked) => unpacked,
+            };
+            Ok(bytes.map(Program::new))
         };
+        Ok(self.runc.get_or_try_init(load).await?.as_ref())
+    }
+
+    fn folder_in_archive(&self) -> String {
+        format!("pontoon-{VERSION}-linux-{}", self.name)
+    }
+
+    /// Returns `None` if the running program has to stand in for the archive.
+    fn archive(&self) -> Result<Option<PathBuf>> {
+        match self.file(&format!("{}.tar.gz", self.folder_in_archive())) {
+            Err(_) if self.machine == std::env::consts::ARCH => Ok(None),
+            // tar takes a relative path with a colon for another host.
+            archive => Ok(Some(std::path::absolute(archive?)?)),
+        }
+    }
+
+    async fn unpack(&self, archive: &Path, file: &str) -> Result<Vec<u8>> {
         let mut tar = Command::new("tar");
         tar.arg("-xzOf")
-            .arg(&archive)
-            .arg(format!("{name}/pontoon"));
+            .arg(archive)
+            .arg(format!("{}/{file}", self.folder_in_archive()));
         let output = Call::new(tar, Duration::from_secs(300))
             .max_output_mib(512)
             .output()

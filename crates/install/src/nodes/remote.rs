@@ -98,6 +98,14 @@ impl Access {
                 .await
                 .context("the program does not start")?;
         }
+        if let Some(runc) = platform.runc().await?
+            && remote.ask(Request::WantsRunc(runc.digest.clone())).await? == true
+        {
+            let length = runc.bytes.len() as u64;
+            remote
+                .ask_with(Request::Runc { length }, &runc.bytes)
+                .await?;
+        }
         Ok((remote, platform))
     }
 }

@@ -30,6 +30,8 @@ pub struct Config {
     pub host_gateway: Vec<IpAddr>,
     pub firewall: Firewall,
     pub default_binding: IpAddr,
+    /// The same for the ports of services.
+    pub ingress_binding: IpAddr,
     /// Let packets between hosts take the [fast path](netstate::Row::FastPath) (`--fast-path`).
     pub fast_path: bool,
     /// Record flows also while nobody asks for them (`--flows`).
@@ -73,6 +75,7 @@ impl Default for Config {
             host_gateway: Vec::new(),
             firewall: Firewall::default(),
             default_binding: Ipv4Addr::UNSPECIFIED.into(),
+            ingress_binding: Ipv4Addr::UNSPECIFIED.into(),
             fast_path: true,
             flows: false,
             docker_esp: false,

@@ -77,6 +77,8 @@ pub(crate) struct Context {
     /// The ports that the port relay serves, by container. `None` until it has been told. Locked while they change.
     pub relayed_ports: tokio::sync::Mutex<Option<BTreeMap<String, BTreeSet<RelayedPort>>>>,
     pub relay_filter: Mutex<RelayFilter>,
+    /// Whether published ports are behind the host's input rules, for IPv4 and for IPv6.
+    pub gates: tokio::sync::Mutex<[bool; 2]>,
     /// Reasons why `--cluster-store` or `--subnet-lease` does not work yet, by flag.
     pub waiting: Mutex<BTreeMap<&'static str, String>>,
     /// How many packets the tunnel devices without a fast path had sent when they were last looked at.
@@ -127,6 +129,7 @@ impl Context {
             link_rows: tokio::sync::Mutex::default(),
             relayed_ports: tokio::sync::Mutex::default(),
             relay_filter: Mutex::default(),
+            gates: tokio::sync::Mutex::default(),
             waiting: Mutex::default(),
             sent_packets: Mutex::default(),
             state: Arc::new(Mutex::new(state)),

@@ -106,6 +106,12 @@ pub trait PublishesPorts {
         total: usize,
     ) -> Vec<Row>;
 
+    /// Rows that let the host's input rules decide who reaches published ports, for one IP family.
+    fn input_gate_rows(&self, host: &Host, v6: bool, has_ebpf: bool) -> Vec<Row>;
+
+    /// Rows that judge a [`netstate::StrangerProbe`]. Probes of the forward hook pass only to the ports `forwarded`.
+    fn stranger_probe_rows(&self, forwarded: &[&RelayedPort], host: &Host) -> Vec<Row>;
+
     /// Rows that let the host's rules at the forward hook decide about the IPv6 clients of ports that are relayed to this network.
     fn relay_filter_rows(&self, network: &Network, ports: &[&RelayedPort], host: &Host)
     -> Vec<Row>;
@@ -185,7 +191,7 @@ pub trait SpansHosts {
         sandbox: &Ns,
     ) -> Vec<Row>;
 
-    /// Rows that let the port relay connect from [`RELAYED_CLIENTS`](crate::RELAYED_CLIENTS) in the ingress sandbox.
+    /// Rows that let the port relay connect from [`RELAYED_CLIENTS`](netstate::RELAYED_CLIENTS) in the ingress sandbox.
     fn relayed_client_rows(&self, sandbox: &Ns) -> Vec<Row>;
 
     /// Rows that lead from the ingress sandbox to the tasks behind a published port.
@@ -325,6 +331,8 @@ pub struct Host {
     pub docker_esp: bool,
     /// Host address of ports that are published without one.
     pub default_binding: IpAddr,
+    /// The same for the routing mesh.
+    pub ingress_binding: IpAddr,
     /// Whether a process forwards connections to published ports that the kernel does not translate.
     pub port_relay: bool,
 }

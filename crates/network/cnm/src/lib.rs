@@ -93,11 +93,12 @@ pub use host_name::host_name;
 pub use locks::NetworkHold;
 pub use network::default_bridge::check_config;
 pub use network::host_subnets::routes;
+pub use resolv_conf::lacks_nameserver;
 pub use state::names::container_names;
 pub use store::copy_state;
 pub use userland_proxy::{
-    HEADER_BITS, PortRelay, ProxyRelay, RELAYED_CLIENTS, RelayedPort, mark, mark_for, proxy_port,
-    relayed_address,
+    HEADER_BITS, PortRelay, ProxyRelay, RELAY_SOURCES, RelayedPort, mark, mark_for, proxy_port,
+    relay_source, relayed_address,
 };
 
 #[cfg(test)]

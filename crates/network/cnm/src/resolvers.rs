@@ -1,6 +1,6 @@
 //! The interface to the crate `resolver-process`, which runs the containers' resolvers, also while the daemon is stopped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -46,7 +46,13 @@ pub struct Resolver {
     pub dockers_names: BTreeMap<String, DockersNames>,
     /// The sandbox's stack or Compose project.
     pub project: Option<String>,
+    /// The names of that project, which no stranger's container answers for.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub project_names: BTreeSet<String>,
     pub upstreams: Vec<Upstream>,
+    /// The sandbox's address on its default route. Servers are asked from the host only while its packets still leave from there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_route_source: Option<IpAddr>,
     pub timeout: Option<Duration>,
     pub ndots_set: bool,
     /// Docker's resolver has the same address. The process then redirects the queries itself, so that they go there again when it dies.

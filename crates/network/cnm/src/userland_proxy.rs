@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use engine_types::Result;
 use ipnet::Ipv4Net;
-use netstate::{ForwardFilters, Row};
+use netstate::{HostFilters, RELAYED_CLIENTS, Row};
 use peers::ProxyHeader;
 use serde::{Deserialize, Serialize};
 
@@ -39,13 +39,22 @@ pub struct RelayedPort {
     /// Only connections with [`netstate::ADMITTED_LABEL`] may pass.
     #[serde(default)]
     pub is_filtered: bool,
+    /// IPv6 clients are to reach the container from [`RELAY_SOURCES`].
+    #[serde(default)]
+    pub has_source_nat: bool,
+    /// A client has to pass the host's IPv4 input rules, because these have no counterpart for IPv6.
+    #[serde(default)]
+    pub must_pass_ipv4_input_rules: bool,
+    /// The same for the forward rules.
+    #[serde(default)]
+    pub must_pass_ipv4_forward_rules: bool,
 }
 
 /// The state of the rules that lead relayed IPv6 clients through the host's forward rules.
 #[derive(Default)]
 pub(crate) struct RelayFilter {
     /// The host's rules when the rows were last made.
-    pub seen: ForwardFilters,
+    pub seen: HostFilters,
     /// It stays set, because a firewall has no rules for a moment while it reloads.
     pub has_had_ipv6_rules: bool,
     /// The rows that the kernel has, by owner. Each network is one.
@@ -58,8 +67,13 @@ pub(crate) struct RelayFilter {
 /// The most ports of services that IPv6 clients reach through the relay. Each costs a socket.
 pub(crate) const MAX_SERVICE_PORTS: usize = 4096;
 
-/// The addresses at which tasks see relayed IPv6 clients. They are not private ones, which policies and applications tend to trust.
-pub const RELAYED_CLIENTS: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 6, 0, 1), 16);
+/// The host's own addresses from which the relay connects to a container. A rule replaces their prefix by that of [`RELAYED_CLIENTS`].
+pub const RELAY_SOURCES: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 6, 0, 0), 16);
+
+/// Returns a client's address in [`RELAY_SOURCES`].
+pub fn relay_source(client: IpAddr) -> Ipv4Addr {
+    RELAY_SOURCES.network() | (relayed_address(client) & RELAY_SOURCES.hostmask())
+}
 
 /// Returns a client's address in [`RELAYED_CLIENTS`]. It is the same on all nodes, so that sticky services stay sticky.
 pub fn relayed_address(client: IpAddr) -> Ipv4Addr {

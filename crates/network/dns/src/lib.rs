@@ -56,6 +56,8 @@ pub use gate::{Gate, Permission};
 pub use resolver::Resolver;
 pub use stats::{Stats, stats};
 pub use upstream::{Dial, Interface, Upstream, connect};
-pub use view::{DockersNames, NetworkView, SUFFIX, View, fallback_name, local_name, project_name};
+pub use view::{
+    DockersNames, NetworkView, SUFFIX, SYSTEMD_STUB, View, fallback_name, local_name, project_name,
+};
 pub use wire::{Resolution, srv_domain};
 pub use zone::{Listing, SharedZone, Zone};

@@ -1,6 +1,6 @@
 //! The data from which one sandbox's queries are answered: names in its networks, its own links, and its upstreams.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +41,8 @@ pub struct View {
     pub networks: Vec<NetworkView>,
     /// The sandbox's stack or Compose project, whose names come before those of strangers.
     pub project: Option<String>,
+    /// Names of that project. While nothing runs under one, it has no address.
+    pub project_names: BTreeSet<String>,
     pub upstreams: Vec<Upstream>,
     /// The `options timeout` of `resolv.conf`, if it has one.
     pub timeout: Option<Duration>,
@@ -87,6 +89,12 @@ impl View {
             let is_in = |zone: &Zone| network.is_none_or(|n| zone.network.eq_ignore_ascii_case(n));
             let own = self.project.as_ref().map(|own| project_name(own, host));
             for round in [Round::Links, Round::Project, Round::All] {
+                if matches!(round, Round::All)
+                    && network.is_none()
+                    && self.project_names.contains(host.trim_prefix("tasks."))
+                {
+                    return Some(Vec::new());
+                }
                 for network_view in &self.networks {
                     let name = match (round, network_view.links.get(host), &own) {
                         (Round::Links, Some(target), _) => target,
@@ -155,4 +163,4 @@ impl View {
 
 /// The address at which the sandbox reaches this resolver.
 const OWN_ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 11));
-const SYSTEMD_STUB: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 53));
+pub const SYSTEMD_STUB: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 53));

@@ -16,7 +16,7 @@ struct FakeKernel(Comparison);
 
 #[async_trait]
 impl KernelNetwork for FakeKernel {
-    async fn forward_filters(&self) -> Result<netstate::ForwardFilters, netstate::Error> {
+    async fn host_filters(&self) -> Result<netstate::HostFilters, netstate::Error> {
         Ok(Default::default())
     }
 

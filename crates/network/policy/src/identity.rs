@@ -8,7 +8,10 @@ use sha2::{Digest as _, Sha256};
 pub(crate) const STACK: &str = "com.docker.stack.namespace";
 const SERVICE: &str = "com.docker.swarm.service.name";
 const PROJECT: &str = "com.docker.compose.project";
-const COMPOSE_SERVICE: &str = "com.docker.compose.service";
+pub const COMPOSE_SERVICE: &str = "com.docker.compose.service";
+/// The label by which the leader tells a task the names of its stack that a stranger has too, with commas between them. A leader of
+/// 0.6.0 would replace a task for a label that begins with `pontoon.`.
+pub const STACK_NAMES: &str = "com.docker.pontoon.stack-names";
 const HOST: &str = "host:";
 /// So that an identity fits into a packet of gossip.
 const MAX_LABELS: usize = 48;

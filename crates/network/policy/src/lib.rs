@@ -24,7 +24,10 @@ mod service_name;
 pub use compile::Border;
 pub use domain::patterns_of;
 pub use groups::{Group, Task};
-pub use identity::{group, host_endpoint, host_of, id, identity, name_container, stack};
+pub use identity::{
+    COMPOSE_SERVICE, STACK_NAMES, group, host_endpoint, host_of, id, identity, name_container,
+    stack,
+};
 pub use inventory::{Inventory, ListedNetwork, Subject};
 pub use keys::{FROM, MODE, TO};
 pub use labels::{Labels, Policy, has_policy};

@@ -29,6 +29,7 @@ struct Sandbox {
     /// It ends before the resolver does.
     _redirect: Option<OwnedTable>,
     resolver: Resolver,
+    dialer: Arc<Dialer>,
     ports: Ports,
     settings: Arc<Settings>,
     view: Arc<ArcSwap<View>>,
@@ -130,6 +131,7 @@ impl Running {
         let sandbox = match former {
             Some(former) => {
                 former.view.store(view);
+                *former.dialer.settings.lock() = settings.clone();
                 Sandbox { settings, ..former }
             }
             None => {
@@ -144,9 +146,11 @@ impl Running {
                 let dialer = Arc::new(Dialer {
                     netns: settings.netns.clone(),
                     is_before_docker: settings.is_before_docker,
+                    settings: settings.clone().into(),
                 });
-                let resolver = Resolver::serve(udp, tcp, view.clone(), dialer)?;
+                let resolver = Resolver::serve(udp, tcp, view.clone(), dialer.clone())?;
                 Sandbox {
+                    dialer,
                     _redirect: settings
                         .is_before_docker
                         .then(|| redirect(&settings.netns, ports))
@@ -187,6 +191,7 @@ impl Running {
             sandbox: container.into(),
             networks: networks.collect(),
             project: settings.project.clone(),
+            project_names: settings.project_names.clone(),
             upstreams: settings.upstreams.clone(),
             timeout: settings.timeout,
             cache: cache.unwrap_or_default(),

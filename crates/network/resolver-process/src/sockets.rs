@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use cnm::resolvers::{Ports, RESOLVER};
-use dns::{Dial, Upstream};
+use cnm::resolvers::{Ports, RESOLVER, Resolver};
+use dns::{Dial, SYSTEMD_STUB, Upstream};
 use netstate::{Ns, OwnedTable, netns_cookie, run_in_netns};
+use parking_lot::Mutex;
 use rustix::net::netdevice::name_to_index;
 use socket2::{Domain, Socket, Type};
 
@@ -75,6 +77,7 @@ pub fn redirect(netns: &Path, ports: Ports) -> io::Result<OwnedTable> {
 pub struct Dialer {
     pub netns: PathBuf,
     pub is_before_docker: bool,
+    pub settings: Mutex<Arc<Resolver>>,
 }
 
 impl Dialer {
@@ -86,11 +89,49 @@ impl Dialer {
                 self.is_before_docker.then_some(FOR_DOCKER),
             )
         };
+        let settings = self.settings.lock().clone();
+        let check = |source| {
+            run_in_netns(&self.netns, || check_default_route(source)).map_err(io::Error::other)?
+        };
         if upstream.from_host {
+            settings.default_route_source.map(check).transpose()?;
             return open();
+        }
+        // Past systemd-resolved, a query would lose the host's DNSSEC and TLS.
+        let is_behind_stub = settings
+            .upstreams
+            .first()
+            .is_some_and(|first| first.addr.ip() == SYSTEMD_STUB);
+        if is_behind_stub
+            && settings
+                .default_route_source
+                .is_some_and(|source| check(source).is_ok())
+        {
+            return Err(io::Error::other("systemd-resolved is within reach"));
         }
         run_in_netns(&self.netns, open).map_err(io::Error::other)?
     }
+}
+
+/// Fails unless the routes and the firewall of the calling thread's namespace let a query out from the address `source`.
+///
+/// It sends an empty datagram to an address for documentation, with a TTL that ends at the host.
+fn check_default_route(source: IpAddr) -> io::Result<()> {
+    let server: IpAddr = if source.is_ipv4() {
+        Ipv4Addr::new(192, 0, 2, 53).into()
+    } else {
+        Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x53).into()
+    };
+    let socket: Socket = dns::connect((server, 53).into(), Type::DGRAM, None)?;
+    if socket.local_addr()?.as_socket().map(|own| own.ip()) != Some(source) {
+        return Err(io::Error::other("the container has a route of its own"));
+    }
+    if source.is_ipv4() {
+        socket.set_ttl_v4(1)?;
+    } else {
+        socket.set_unicast_hops_v6(1)?;
+    }
+    socket.send(&[]).map(drop)
 }
 
 /// Looks the upstream's interface up in the calling thread's namespace. The index is not kept,

@@ -1,11 +1,11 @@
 //! Passes on one connection: to a container's port, or to a task, with a PROXY header if that wants one.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use cnm::{RelayedPort, mark_for, relayed_address};
+use cnm::{RelayedPort, mark_for, relay_source, relayed_address};
 use netstate::ConntrackLookup;
 use netstate::socket::set_option;
 use parking_lot::Mutex;
@@ -15,6 +15,7 @@ use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 
 use crate::forward_rules::check_admitted;
+use crate::ipv4_rules::{self, is_from_host};
 use crate::proxy_header::proxy_header;
 use crate::splice::copy;
 
@@ -26,10 +27,19 @@ pub async fn forward(client: TcpStream, port: RelayedPort) -> io::Result<()> {
     let forwarded = async {
         let ends = (client.peer_addr()?, client.local_addr()?);
         check_admitted(&port, ends.0, ends.1)?;
+        ipv4_rules::check(&port, ends.0, ends.1).await?;
         if let Some(sandbox) = &port.ingress_sandbox {
             return to_task(&client, ends, None, port.to, || socket_in(sandbox, ends.0)).await;
         }
-        let connect = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(port.to));
+        let socket = if port.to.is_ipv4() {
+            TcpSocket::new_v4()?
+        } else {
+            TcpSocket::new_v6()?
+        };
+        if port.has_source_nat && !is_from_host(ends.0, ends.1) {
+            bind(&socket, relay_source(ends.0.ip()))?;
+        }
+        let connect = tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(port.to));
         let server = connect.await.map_err(io::Error::from)??;
         copy_both_ways(&client, &server, &[]).await
     };
@@ -39,10 +49,14 @@ pub async fn forward(client: TcpStream, port: RelayedPort) -> io::Result<()> {
 /// Opens a socket in the ingress sandbox, at the IPv4 address that stands for this client.
 fn socket_in(sandbox: &Path, client: SocketAddr) -> io::Result<TcpSocket> {
     let socket = netstate::run_in_netns(sandbox, TcpSocket::new_v4).map_err(io::Error::other)??;
-    // The choice of a port is left to `connect`, which can reuse those of closed connections.
-    set_option(&socket, libc::IPPROTO_IP, libc::IP_BIND_ADDRESS_NO_PORT, 1)?;
-    socket.bind((relayed_address(client.ip()), 0).into())?;
+    bind(&socket, relayed_address(client.ip()))?;
     Ok(socket)
+}
+
+/// Leaves the choice of a port to `connect`, which can reuse those of closed connections.
+fn bind(socket: &TcpSocket, source: Ipv4Addr) -> io::Result<()> {
+    set_option(socket, libc::IPPROTO_IP, libc::IP_BIND_ADDRESS_NO_PORT, 1)?;
+    socket.bind((source, 0).into())
 }
 
 /// Passes on a connection to a task, with a PROXY header, until both sides have closed it. On a failure, both connections

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cnm::RelayedPort;
+use cnm::{RelayedPort, relay_source};
 use netstate::socket::{Ancillary, set_option};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::io::Interest;
@@ -20,6 +20,7 @@ use tokio::task::AbortHandle;
 use tracing::debug;
 
 use crate::forward_rules::check_admitted;
+use crate::ipv4_rules::{self, is_from_host};
 
 /// An idle flow ends after this time, or after up to twice as long.
 const IDLE: Duration = Duration::from_secs(90);
@@ -152,6 +153,7 @@ impl Port {
     fn open(&mut self, ends: Ends) -> io::Result<Flow> {
         let own = SocketAddr::new(ends.1, self.relayed.at.port());
         check_admitted(&self.relayed, ends.0, own)?;
+        ipv4_rules::check_at_once(&self.relayed, ends.0, own)?;
         if self.room.is_full_for(self)
             && let Some((_, oldest)) = self.by_use.pop_first()
         {
@@ -160,12 +162,14 @@ impl Port {
         let permit = self.room.permits.clone().try_acquire_owned();
         let permit =
             permit.map_err(|_| io::Error::other("other ports have taken all UDP flows"))?;
-        let any = if self.relayed.to.is_ipv6() {
+        let source = if self.relayed.to.is_ipv6() {
             IpAddr::V6(Ipv6Addr::UNSPECIFIED)
+        } else if self.relayed.has_source_nat && !is_from_host(ends.0, own) {
+            IpAddr::V4(relay_source(ends.0.ip()))
         } else {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED)
         };
-        let socket = std::net::UdpSocket::bind((any, 0))?;
+        let socket = std::net::UdpSocket::bind((source, 0))?;
         socket.connect(self.relayed.to)?;
         socket.set_nonblocking(true)?;
         let to_container = Arc::new(UdpSocket::from_std(socket)?);
@@ -251,6 +255,9 @@ mod tests {
             to: server.local_addr().unwrap(),
             ingress_sandbox: None,
             is_filtered: false,
+            has_source_nat: false,
+            must_pass_ipv4_input_rules: false,
+            must_pass_ipv4_forward_rules: false,
         };
         tokio::spawn(forward(socket, relayed, room.clone()));
         let connect = async || {

@@ -29,6 +29,7 @@
 mod connection;
 mod datagrams;
 mod forward_rules;
+mod ipv4_rules;
 mod listener;
 mod port_process;
 mod port_supervisor;

@@ -10,6 +10,7 @@ use super::client::{self, format_arg, host_arg, wants_json};
 use super::table::printable;
 
 const PATH: &str = "/pontoon/anywhere";
+const ENCRYPTION: &str = "/pontoon/encryption";
 /// Longer than a manager waits for the nodes.
 const TIMEOUT: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(200);
@@ -41,7 +42,8 @@ pub fn command() -> Command {
         .long_about(
             "Return to Docker's ports and protocols.\n\n\
              First open 7946/tcp, 7946/udp and 4789/udp between all nodes, and 4500/udp for \
-             encrypted networks. Other networks are no longer encrypted. No task is replaced.",
+             encrypted networks. Other networks are no longer encrypted. No task is replaced. \
+             A swarm with a public address needs pontoon swarm encryption off instead.",
         )
         .arg(force.help("Go on even if that cuts nodes off, such as those behind NAT"));
     Command::new("anywhere")
@@ -88,6 +90,25 @@ pub async fn run(matches: &ArgMatches) -> Result<()> {
     } else {
         println!("{}", describe(switch));
     }
+    Ok(())
+}
+
+/// Runs `pontoon swarm encryption`, which may switch the tunnel too.
+#[tokio::main(flavor = "current_thread")]
+pub async fn run_encryption(matches: &ArgMatches) -> Result<()> {
+    let host = client::host(matches)?;
+    if let Some(word) = matches.get_one::<String>("state") {
+        let is_on = word == "on";
+        let path = format!("{ENCRYPTION}?on={is_on}");
+        let phase = state(&host).await?.phase;
+        tokio::select! {
+            done = api_client::ask(&host, "POST", &path, TIMEOUT) => done?,
+            never = show_progress(&host, phase, is_on) => never,
+        };
+    }
+    let body = api_client::ask(&host, "GET", ENCRYPTION, client::TIMEOUT).await?;
+    let is_on: bool = serde_json::from_slice(&body)?;
+    println!("{}", if is_on { "on" } else { "off" });
     Ok(())
 }
 

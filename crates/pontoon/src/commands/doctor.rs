@@ -114,12 +114,19 @@ fn installation(settings: Result<Settings>, mistakes: Vec<String>) -> Installati
         Ok(settings) => settings.data_root.clone(),
         Err(_) => DATA_ROOT.into(),
     };
+    let defaults = settings
+        .as_ref()
+        .map_or_default(|known| known.container_defaults.clone());
     Installation {
         settings: settings.map(|settings| doctor::Settings {
             exec_root: settings.exec_root,
             runtime: settings.runtimes.get(&settings.default_runtime).cloned(),
             containers: settings.container_defaults,
             accepts_forwarding: settings.firewall.ipv4 && settings.firewall_accept,
+            obeys_input_rules: settings.firewall.host_policy,
+            refuses_escapes: settings.refuses_escapes,
+            kept: settings.kept,
+            kept_file: crate::settings::kept::path(&settings.data_root),
             mistakes,
             warnings: settings.warnings,
         }),
@@ -130,6 +137,6 @@ fn installation(settings: Result<Settings>, mistakes: Vec<String>) -> Installati
         is_daemon_running: is_daemon_running(KERNEL_MARK),
         is_beside_docker: install::host::beside_docker::is_installed(),
         is_dockerd_running: check_dockerd().is_err(),
-        confinement_warnings: confinement_warnings().collect(),
+        confinement_warnings: confinement_warnings(&defaults).collect(),
     }
 }

@@ -8,7 +8,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use install::host::{self, Journal, Step};
 
 use crate::identity::VERSION;
-use crate::settings::dockerd::{check_unit_settings, unit_roots};
+use crate::settings::dockerd::{check_unit_settings, unit_roots, unit_settings};
 
 pub fn command() -> Command {
     let flag = |name| Arg::new(name).long(name).action(ArgAction::SetTrue);
@@ -16,9 +16,10 @@ pub fn command() -> Command {
         .about("Install this program as a systemd service, or upgrade to it")
         .long_about(
             "Install this program as a systemd service, or upgrade to it.\n\n\
-             Puts the program, its units and its manual into /usr/local, gets runc, conmon and an init program from apt or dnf, and starts \
+             Puts the program, its units and its manual into /usr/local, with the runc of its archive. It gets conmon and an init program from apt or dnf, and starts \
              the daemon, also on Docker's socket and as docker.service. A host without a docker command gets its distribution's. \
              Under sudo, the user joins the group docker, which gives root's rights. \
+             Without that runc, it takes the distribution's, but refuses one with known escapes that no setting names. \
              On a host with Docker, it starts nothing: pontoon migrate does. \
              An upgrade restarts the daemon, and containers keep running. \
              A host in a running cluster upgrades only from the release before. Any other may skip releases, and then needs a reboot.",
@@ -34,6 +35,7 @@ pub fn command() -> Command {
                 .help("Only write the files of a package into this folder"),
         )
         .arg(flag("check").exclusive(true).help("Only check that this program accepts the service's flags and settings, and works beside the other hosts"))
+        .arg(flag("accepts-escapes").exclusive(true).help("Only print whether the service's settings accept a runtime with known escapes"))
         .arg(flag("roots").exclusive(true).help("Only print the data root and the exec root that the service has used"))
 }
 
@@ -43,6 +45,10 @@ pub fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
         if let Some(advice) = check_cluster()? {
             say(advice);
         }
+        return Ok(());
+    }
+    if matches.get_flag("accepts-escapes") {
+        println!("{}", !unit_settings()?.refuses_escapes);
         return Ok(());
     }
     if matches.get_flag("roots") {
@@ -59,7 +65,7 @@ pub fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
     let steps = if is_undo {
         host::plan_removal(&manual)?
     } else {
-        host::plan(&manual)?
+        host::plan(&manual, host::runc::beside_program()?.as_deref())?
     };
     let advice = if is_undo || steps.is_empty() {
         None

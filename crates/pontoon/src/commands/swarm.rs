@@ -67,6 +67,18 @@ pub fn command() -> Command {
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(anywhere::command())
+        .subcommand(
+            Command::new("encryption")
+                .about("Show or choose whether overlay traffic is encrypted when a node has a public address")
+                .long_about(
+                    "Show or choose whether overlay traffic is encrypted when a node has a public address.\n\n\
+                     While this is on, such a swarm uses the tunnel of pontoon swarm anywhere, which needs 6783/udp and 6783/tcp \
+                     on the managers. A swarm with only private addresses sends in the clear. Off also leaves the tunnel, so \
+                     first open 7946/tcp, 7946/udp and 4789/udp between all nodes. No task is replaced.",
+                )
+                .arg(Arg::new("state").value_name("STATE").value_parser(["on", "off"]).help("New swarms have it on"))
+                .arg(host_arg()),
+        )
         .subcommand(token)
         .subcommand(
             Command::new("ipv6-clients")
@@ -121,6 +133,7 @@ pub fn command() -> Command {
 pub fn run(matches: &ArgMatches) -> Result<()> {
     match matches.subcommand() {
         Some(("anywhere", m)) => anywhere::run(m),
+        Some(("encryption", m)) => anywhere::run_encryption(m),
         Some(("ipv6-clients", m)) => run_switch(m, "/pontoon/ipv6-clients"),
         Some(("move", m)) => super::swarm_volumes::run_move(m),
         Some(("release", m)) => {

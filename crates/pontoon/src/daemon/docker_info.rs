@@ -47,7 +47,7 @@ pub fn shown_settings(settings: &Settings) -> system::Settings {
             .cluster_store
             .as_ref()
             .map(|store| (store.location.to_string(), store.advertise.to_string())),
-        warnings: confinement_warnings()
+        warnings: confinement_warnings(&settings.container_defaults)
             .map(|warning| format!("WARNING: {warning}"))
             .chain(api_warnings(settings))
             .collect(),
@@ -57,13 +57,16 @@ pub fn shown_settings(settings: &Settings) -> system::Settings {
 }
 
 /// Warns if the host has a security module that does not confine containers. Advice follows a colon.
-pub fn confinement_warnings() -> impl Iterator<Item = &'static str> {
+pub fn confinement_warnings(
+    defaults: &engine::Defaults,
+) -> impl Iterator<Item = &'static str> + use<> {
     let selinux = std::fs::read("/sys/fs/selinux/enforce").is_ok_and(|mode| mode.starts_with(b"1"));
     let selinux = selinux.then_some(
         "this host enforces SELinux, but containers get no labels, so it does not confine them: run only containers that you trust",
     );
-    let apparmor = (engine::has_apparmor() && engine::apparmor_parser().is_none()).then_some(
-        "AppArmor is enabled, but apparmor_parser is missing, so containers get no profile: install the package apparmor",
+    let lacks_parser = engine::has_apparmor() && engine::apparmor_parser().is_none();
+    let apparmor = (lacks_parser && defaults.apparmor.is_empty()).then_some(
+        "AppArmor is enabled, but apparmor_parser is missing, so containers do not start: install the package apparmor",
     );
     selinux.into_iter().chain(apparmor)
 }

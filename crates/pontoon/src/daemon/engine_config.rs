@@ -10,6 +10,7 @@ pub fn engine_config(settings: &Settings) -> engine::Config {
         runtimes: settings.runtimes.clone(),
         default_runtime: settings.default_runtime.clone(),
         prefers_crun: settings.prefers_crun,
+        refuses_escapes: settings.refuses_escapes,
         crun_under_systemd: settings.crun_under_systemd,
         conmon: engine::find_program("conmon").unwrap_or_else(|| "conmon".into()),
         api_sockets: Vec::new(),

@@ -35,6 +35,7 @@ pub mod docker_info;
 mod engine_config;
 mod flannel;
 pub mod follower;
+mod former_behaviour;
 mod mesh;
 mod network_setup;
 mod reload;
@@ -80,9 +81,6 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     for warning in &settings.warnings {
         warn!("{warning}");
     }
-    for warning in docker_info::confinement_warnings() {
-        warn!("{warning}");
-    }
     ulimits::raise_open_files(&mut settings.container_defaults.ulimits)?;
     // Containers must be able to read files like /etc/hosts, whatever umask the daemon was started with.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
@@ -110,6 +108,24 @@ async fn keep_blocking_thread() {
     }
 }
 
+/// Records the former behaviour at the first start after an upgrade, and returns the settings that apply then.
+fn with_kept_settings(settings: &Settings, matches: &ArgMatches) -> Result<Settings> {
+    former_behaviour::record(settings)?;
+    // The data root's disk may have been mounted since the settings were read.
+    let mut current = Settings::read(matches)?;
+    current
+        .container_defaults
+        .ulimits
+        .clone_from(&settings.container_defaults.ulimits);
+    for warning in &current.kept {
+        warn!("{warning}");
+    }
+    for warning in docker_info::confinement_warnings(&current.container_defaults) {
+        warn!("{warning}");
+    }
+    Ok(current)
+}
+
 async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -> Result<()> {
     let (data_root, exec_root) = (&settings.data_root, &settings.exec_root);
     crate::data_root::await_mounts(data_root, exec_root).await?;
@@ -124,6 +140,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     let mut lock = InstanceLock::acquire(KERNEL_MARK, data_root, exec_root).await?;
     instance_lock::check_dockerd()?;
     instance_lock::check_other_containers(data_root, exec_root)?;
+    let settings = &with_kept_settings(settings, matches)?;
     let firewall = settings.firewall.clone();
     let release = move || netstate::release_docker_bridges(|v6| firewall.is_on(v6));
     if let Err(error) = tokio::task::spawn_blocking(release).await? {

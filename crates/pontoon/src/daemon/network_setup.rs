@@ -55,6 +55,7 @@ impl Setup {
                 host_gateway: settings.host_gateway.clone(),
                 firewall: settings.firewall.clone(),
                 default_binding: settings.publish_address,
+                ingress_binding: settings.ingress_address,
                 fast_path: settings.fast_path,
                 flows: settings.flows,
                 docker_esp: settings.docker_esp,

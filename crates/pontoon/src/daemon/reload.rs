@@ -58,6 +58,7 @@ impl Reload<'_> {
             runtimes: new.runtimes,
             default_runtime: new.default_runtime,
             prefers_crun: new.prefers_crun,
+            refuses_escapes: new.refuses_escapes,
             registries: new.registries,
             authorization_plugins: new.authorization_plugins,
             cluster_store: new.cluster_store,

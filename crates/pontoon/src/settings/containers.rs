@@ -52,6 +52,7 @@ pub fn defaults(options: &Options) -> Result<engine::Defaults> {
             Some(path) => disk::read_text(path)
                 .with_context(|| format!("opening seccomp profile ({path}) failed"))?,
         },
+        apparmor: options.value("apparmor-profile").unwrap_or_default(),
         log: log(options)?,
     })
 }
@@ -106,8 +107,15 @@ fn log(options: &Options) -> Result<LogConfig> {
 pub fn runtimes(options: &Options) -> Result<BTreeMap<String, String>> {
     let known = ["runc", "crun", "youki"];
     let mut runtimes = BTreeMap::from(known.map(|name| (name.to_owned(), name.to_owned())));
+    let is_named = options.value("default-runtime").as_deref() == Some("runc");
+    let is_unsafe = |program: PathBuf| !is_named && !engine::runc_escapes(&program).is_empty();
+    if let Some(own) = engine::own_runc()
+        && engine::find_program("runc").is_none_or(is_unsafe)
+    {
+        runtimes.insert("runc".to_owned(), own.to_string_lossy().into());
+    }
     // Docker's other name for runc.
-    runtimes.insert("io.containerd.runc.v2".to_owned(), "runc".to_owned());
+    runtimes.insert("io.containerd.runc.v2".to_owned(), runtimes["runc"].clone());
     for text in options.list("runtimes") {
         let Some((name, path)) = text.split_once('=') else {
             bail!("invalid runtime \"{text}\": want name=path")
@@ -119,7 +127,10 @@ pub fn runtimes(options: &Options) -> Result<BTreeMap<String, String>> {
 
 /// RHEL 10 has only crun.
 pub fn default_runtime() -> &'static str {
-    if engine::find_program("runc").is_none() && engine::find_program("crun").is_some() {
+    let has_runc = engine::own_runc()
+        .or_else(|| engine::find_program("runc"))
+        .is_some();
+    if !has_runc && engine::find_program("crun").is_some() {
         return "crun";
     }
     "runc"

@@ -116,7 +116,11 @@ fn flag(key: &str) -> Option<&'static Flag> {
 }
 
 /// Converts a value of the file to what the user would write behind the flag.
-fn as_flag_values(key: &str, value: &Value, warnings: &mut Vec<String>) -> Result<Vec<String>> {
+pub(super) fn as_flag_values(
+    key: &str,
+    value: &Value,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<String>> {
     let scalar = |value: &Value| match value {
         Value::String(text) => Ok(text.clone()),
         Value::Bool(_) | Value::Number(_) => Ok(value.to_string()),

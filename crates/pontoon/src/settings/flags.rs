@@ -90,6 +90,7 @@ const ONLY_OVERLAYFS: &str = "image layers are always stored with overlayfs";
 #[rustfmt::skip]
 pub static FLAGS: &[Flag] = &[
     supported("allow-direct-routing", Bool, "Let other hosts reach published ports at the containers' own addresses"),
+    supported("apparmor-profile", Value, "AppArmor profile of containers that name none: a loaded one, or \"unconfined\" (Pontoon only) [default: docker-default]"),
     supported("authorization-plugin", List, "Plugin that has to allow each API request").key("authorization-plugins"),
     supported("away-grace", Value, "Seconds for which other hosts keep the containers and tasks of this host while its daemon is stopped; 0 turns that off (Pontoon only) [default: 300]"),
     supported("bip", Value, "IPv4 address and prefix length of the default bridge, such as 172.17.0.1/16"),
@@ -111,7 +112,7 @@ pub static FLAGS: &[Flag] = &[
     supported("default-gateway-v6", Value, "Default IPv6 gateway of containers on the default bridge"),
     supported("default-ipc-mode", Value, "Default IPC mode of containers: private or shareable [default: private]"),
     supported("default-network-opt", List, "Default option for new networks of a driver: driver=key=value").key("default-network-opts"),
-    supported("default-runtime", Value, "OCI runtime of new containers [default: runc; outside systemd's scopes, a current crun]"),
+    supported("default-runtime", Value, "OCI runtime of new containers. Naming one also accepts its known escapes [default: runc; outside systemd's scopes, a current crun]"),
     supported("default-shm-size", Value, "Default size of /dev/shm in containers [default: 64m]"),
     supported("default-stop-timeout", Value, "Seconds that containers get to stop before they are killed [default: 10]"),
     supported("default-ulimit", List, "Default ulimit of containers: name=soft[:hard]").key("default-ulimits"),
@@ -125,7 +126,7 @@ pub static FLAGS: &[Flag] = &[
     supported("fast-path", Value, "eBPF fast path of overlay networks: on, or off to send every packet through bridge and VXLAN device (Pontoon only) [default: on]"),
     supported("exec-opt", List, "native.cgroupdriver=cgroupfs or =systemd chooses the default of --cgroup-parent").key("exec-opts"),
     supported("firewall-accept", Bool, "Let containers' packets pass ufw, firewalld and a FORWARD chain that drops by default (Pontoon only) [default: true]"),
-    supported("firewall-policy", Value, "Who can reach published ports: \"always\" for all clients, \"host\" for those that the host's input rules accept (Pontoon only) [default: always]"),
+    supported("firewall-policy", Value, "Who can reach published ports: \"host\" for the clients that the host's input rules accept, \"always\" for all (Pontoon only) [default: host]"),
     supported("feature", List, "cdi=false switches CDI devices off; other features have no effect").key("features"),
     supported("fixed-cidr", Value, "IPv4 range for containers on the default bridge"),
     supported("fixed-cidr-v6", Value, "IPv6 range for containers on the default bridge"),
@@ -139,6 +140,7 @@ pub static FLAGS: &[Flag] = &[
     supported("init", Bool, "Run an init process in each container, which forwards signals and reaps zombies"),
     supported("init-path", Value, "Path of the init program [default: docker-init, tini or catatonit from PATH]"),
     supported("insecure-registry", List, "Registry (host:port) or network (CIDR) whose certificate is not checked, and that may use plain HTTP [default: 127.0.0.0/8, ::1/128]").key("insecure-registries"),
+    supported("ingress-ip", Value, "Default host address for the ports of services (Pontoon only) [default: that of --ip]"),
     supported("ip", Value, "Default host address for published ports [default: 0.0.0.0]"),
     supported("ip-forward", Bool, "Enable IP forwarding on the host when a network needs it [default: true]"),
     supported("ip-forward-no-drop", Bool, "Forward all packets, not only containers', also if the daemon has enabled IP forwarding"),

@@ -24,6 +24,7 @@ pub mod dockerd;
 pub mod environment_file;
 mod file;
 pub mod flags;
+pub mod kept;
 mod mesh;
 mod network;
 mod options;
@@ -80,6 +81,7 @@ pub struct Settings {
     pub firewall_accept: bool,
     /// Host address of published ports that name none.
     pub publish_address: IpAddr,
+    pub ingress_address: IpAddr,
     /// Run a process that forwards published ports which the kernel cannot translate.
     pub userland_proxy: bool,
     /// Carry packets between hosts past bridges and VXLAN devices.
@@ -99,6 +101,8 @@ pub struct Settings {
     pub default_runtime: String,
     /// The user has chosen no default runtime.
     pub prefers_crun: bool,
+    /// The daemon is the installed service, and no setting accepts a runc with known escapes.
+    pub refuses_escapes: bool,
     pub crun_under_systemd: bool,
     pub container_defaults: engine::Defaults,
     pub seccomp_profile: String,
@@ -114,6 +118,10 @@ pub struct Settings {
     /// Shares networks with other hosts without a swarm.
     pub cluster_store: Option<ClusterStore>,
     pub mesh: Option<Mesh>,
+    /// The keys that are not [kept](kept), because a flag or daemon.json sets them.
+    pub given_keys: Vec<&'static str>,
+    /// Describes each [kept setting](kept) that applies.
+    pub kept: Vec<String>,
     /// Problems to log once the log is open.
     pub warnings: Vec<String>,
 }
@@ -146,7 +154,7 @@ impl Settings {
             warnings.extend(drop_dockers_root(&mut options, &path));
         }
         warnings.extend(check_support(&options)?);
-        Self::parse(&options, warnings)
+        Self::parse(options, warnings)
     }
 
     /// Fails where the daemon would, once it sets up its networks.
@@ -172,21 +180,40 @@ impl Settings {
         Ok(flaws.iter().map(|flaw| format!("{flag}: {flaw}")).collect())
     }
 
-    fn parse(options: &Options, mut warnings: Vec<String>) -> Result<Self> {
+    fn parse(mut options: Options, mut warnings: Vec<String>) -> Result<Self> {
+        let former_root = options
+            .non_empty("graph")
+            .unwrap_or_else(|| DATA_ROOT.into());
+        let data_root = resolved(&options.path("data-root", &former_root))?;
+        let given_keys = kept::given_keys(&options);
+        // These come first, so that a kept `default-runtime` does not keep a better runc or crun from being used.
+        let runtimes = containers::runtimes(&options)?;
+        let prefers_crun = options.non_empty("default-runtime").is_none();
+        let kept = kept::merge(&mut options, &data_root)?;
+        let options = &options;
+        let is_installed = options
+            .list("hosts")
+            .iter()
+            .any(|host| host.starts_with("fd://"));
         // As in dockerd, an empty value stands for the default.
         let text = |key, default: &str| options.non_empty(key).unwrap_or_else(|| default.into());
         let debug = options.bool("debug", false);
-        let runtimes = containers::runtimes(options)?;
         let default_runtime = text("default-runtime", containers::default_runtime());
         if !runtimes.contains_key(&default_runtime) {
             bail!("specified default runtime '{default_runtime}' does not exist");
+        }
+        let ingress_address = network::ingress_address(options)?;
+        if ingress_address.is_ipv6() && !ingress_address.is_unspecified() {
+            warnings.push(format!(
+                "the ports of services are open only at {ingress_address}, and only if the ingress network has IPv6: set ingress-ip for another address"
+            ));
         }
         let labels = options.list("labels");
         if let Some(label) = labels.iter().find(|label| !label.contains('=')) {
             bail!("bad attribute format: {label}");
         }
         Ok(Self {
-            data_root: resolved(&options.path("data-root", &text("graph", DATA_ROOT)))?,
+            data_root,
             exec_root: options.path("exec-root", "/run/pontoon"),
             pidfile: options.path("pidfile", "/run/pontoon.pid"),
             hosts: hosts(options)?,
@@ -219,6 +246,7 @@ impl Settings {
             firewall: network::firewall(options)?,
             firewall_accept: options.bool("firewall-accept", true),
             publish_address: network::publish_address(options)?,
+            ingress_address,
             userland_proxy: options.bool("userland-proxy", true),
             fast_path: network::fast_path(options)?,
             flows: options.bool("flows", false),
@@ -232,7 +260,8 @@ impl Settings {
             cgroup_parent: containers::cgroup_parent(options, &mut warnings),
             runtimes,
             default_runtime,
-            prefers_crun: options.non_empty("default-runtime").is_none(),
+            prefers_crun,
+            refuses_escapes: is_installed && options.non_empty("default-runtime").is_none(),
             crun_under_systemd: options.bool("crun-under-systemd", false),
             container_defaults: containers::defaults(options)?,
             seccomp_profile: options
@@ -269,6 +298,8 @@ impl Settings {
             swarm_store: swarm_store::swarm_store(options)?,
             cluster_store: cluster_store::cluster_store(options)?,
             mesh: mesh::read(options)?,
+            given_keys,
+            kept,
             warnings,
         })
     }

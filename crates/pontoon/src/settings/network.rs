@@ -123,8 +123,8 @@ pub fn firewall(options: &Options) -> Result<Firewall> {
             })?),
         },
         host_policy: match options.value("firewall-policy").as_deref() {
-            None | Some("always") => false,
-            Some("host") => true,
+            None | Some("host") => true,
+            Some("always") => false,
             Some(other) => bail!("invalid --firewall-policy \"{other}\": want always or host"),
         },
         any_vxlan_sender: match options.value("vxlan-senders").as_deref() {
@@ -158,6 +158,15 @@ pub fn publish_address(options: &Options) -> Result<IpAddr> {
     let text = options.non_empty("ip").unwrap_or_else(|| "0.0.0.0".into());
     text.parse()
         .with_context(|| format!("invalid --ip \"{text}\""))
+}
+
+/// Parses the same for the ports of services (`--ingress-ip`).
+pub fn ingress_address(options: &Options) -> Result<IpAddr> {
+    let Some(text) = options.non_empty("ingress-ip") else {
+        return publish_address(options);
+    };
+    text.parse()
+        .with_context(|| format!("invalid --ingress-ip \"{text}\""))
 }
 
 pub fn host_gateway(options: &Options) -> Result<Vec<IpAddr>> {

@@ -134,12 +134,12 @@ fn faults_of_the_host() {
         (
             &program("runc", "#!/bin/sh\necho crun version 1.21", "755"),
             "",
-            "Before 1.28",
+            "the host (CVE-2026-47766)",
         ),
         (
             &program("runc", "#!/bin/sh\necho runc version 1.3.2", "755"),
             "",
-            "the host (CVE-2025-31133, CVE-2025-52565, CVE-2025-52881)\n  upgrade its package",
+            "the host (CVE-2025-31133, CVE-2025-52565, CVE-2025-52881)\n  install Pontoon from",
         ),
         (&program("runc", "x", "644"), "", "Permission denied"),
         (

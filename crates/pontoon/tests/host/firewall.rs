@@ -143,7 +143,12 @@ fn the_saved_ruleset_loads_again() {
     let shifted = || connect(&h2, &format!("{} 9080", h1.addr));
     eventually_eq(5, "web".to_owned(), shifted);
     let file = h1.dir().join("saved.nft").display().to_string();
-    for flags in [&["--ipv6"][..], &["--ipv6", "--firewall-policy=host"]] {
+    let flags = &["--ipv6"];
+    for input_rule in [
+        "true",
+        "iptables -A INPUT -p tcp --dport 1 -j DROP && ip6tables -A INPUT -p tcp --dport 1 -j DROP",
+    ] {
+        h1.ok(input_rule);
         h1.ok(&format!("(echo flush ruleset; nft list ruleset) >{file}"));
         h1.stop_daemon().unwrap();
         h1.ok(&format!("nft -f {file}"));

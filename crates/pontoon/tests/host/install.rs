@@ -205,6 +205,10 @@ fn a_host_gets_docker_and_compose_from_its_sources_and_its_own_ones_win() {
     lab.assert_clean();
 }
 
+/// Lets the lab's runc show the escapes that it has.
+const REVEAL_ESCAPES: &str =
+    "log=/usr/share/doc/runc/changelog.Debian.gz; dpkg-divert --no-rename --remove $log && rm $log";
+
 /// Offers a package in `suite` whose runc claims the upstream part of `version`, and whose changelog names `corrected`.
 fn offer_runc(machine: &Machine, suite: &str, version: &str, corrected: &str) {
     let upstream = version.split('-').next().unwrap();
@@ -239,15 +243,45 @@ fn a_runc_with_known_escapes_is_replaced_by_the_best_one_of_the_hosts_sources() 
     let version = || machine.ok("dpkg-query -Wf '${Version}' runc");
     let findings = || machine.sh("pontoon doctor").stdout;
 
+    machine.ok(REVEAL_ESCAPES);
+    let before = machine.footprint();
+    let refused = machine.sh("/pontoon install");
+    assert!(
+        refused.status == 1 && refused.stderr.contains("default-runtime"),
+        "{refused:?}"
+    );
+    assert_eq!(machine.footprint(), before);
+
     // Like Debian 13's update, this one keeps its number and corrects some of the escapes.
     machine.ok("cp $(command -v runc) /real-runc");
     let some = "CVE-2025-31133 CVE-2025-52565";
     offer_runc(&machine, "lab-security", "1.1.99-1", some);
+    machine
+        .ok(r#"mkdir /etc/docker && echo '{"default-runtime": "runc"}' >/etc/docker/daemon.json"#);
     let said = machine.ok("/pontoon install 2>&1");
-    assert!(said.contains("it still has CVE-2025-52881."), "{said}");
+    assert!(said.contains("it still has CVE-2025-52881:"), "{said}");
     assert_eq!(version(), "1.1.99-1");
     assert!(findings().contains("(CVE-2025-52881)"), "{}", findings());
     assert_eq!(machine.ok("pontoon install"), "Nothing to do");
+
+    machine.use_socket("/run/docker.sock");
+    h1.import_busybox().unwrap();
+    let start = || h1.sh("docker run --rm busybox true");
+    assert_eq!(start().status, 0);
+    machine.ok("rm -r /etc/docker && systemctl restart pontoon");
+    assert!(
+        start().stderr.contains("has known escapes"),
+        "{:?}",
+        start()
+    );
+    // A data root without this file is one of the last release.
+    machine.ok("rm /var/lib/pontoon/kept-settings.json && systemctl restart pontoon");
+    assert_eq!(start().status, 0);
+    assert!(
+        findings().contains("has kept default-runtime"),
+        "{}",
+        findings()
+    );
 
     offer_runc(&machine, "lab-backports", "1.3.3-1", "");
     machine.ok("apt-mark hold runc");
@@ -256,8 +290,30 @@ fn a_runc_with_known_escapes_is_replaced_by_the_best_one_of_the_hosts_sources() 
     assert!(!said.contains("CVE"), "{said}");
     assert_eq!(version(), "1.3.3-1");
     assert!(!findings().contains("CVE"), "{}", findings());
+    lab.assert_clean_except(|error| error.contains("known escapes"));
+}
+
+#[lab::test(full, busy)]
+fn containers_run_with_the_releases_runc_if_the_hosts_has_known_escapes() {
+    if skip_on_docker("install is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let machine = boot_with_program(&h1);
+    machine.ok(REVEAL_ESCAPES);
+    machine.ok(r#"printf '#!/bin/sh\n[ $1 != --version ] || exec echo runc version 1.4.1\necho "$@" >>/calls\nexec runc "$@"\n' >/pontoon-runc"#);
+    let planted = machine.sh("chown nobody /pontoon-runc && /pontoon install");
+    assert!(planted.stderr.contains("owner alone"), "{planted:?}");
+    machine.ok("chown --reference /pontoon /pontoon-runc && /pontoon install");
     machine.use_socket("/run/docker.sock");
-    lab.assert_clean();
+    h1.import_busybox().unwrap();
+    let id = h1.ok("docker create busybox true");
+    h1.ok(&format!("docker start -a {id}"));
+    assert!(machine.ok("cat /calls").contains(&id));
+    let findings = machine.sh("pontoon doctor").stdout;
+    assert!(!findings.contains("CVE"), "{findings}");
+    machine.ok("pontoon install --undo && test ! -e /usr/local/libexec/pontoon");
 }
 
 #[lab::test(full)]

@@ -144,6 +144,56 @@ fn changes_of_the_hosts_resolv_conf_are_followed() {
 }
 
 #[lab::test(full)]
+fn lookups_obey_a_containers_kill_switch() {
+    if skip_on_docker("Docker asks from the host") {
+        return;
+    }
+    for is_on_loopback in [false, true] {
+        let on_loopback = |_: &TestLab, _: &Host| "nameserver 127.0.0.1\n".to_owned();
+        let choose = if is_on_loopback {
+            on_loopback
+        } else {
+            outside_nameserver
+        };
+        let (lab, h1) = lab_with_resolv_conf(choose, &[]);
+        let zone = "--address=/world.test/192.0.2.80";
+        let upstream = if is_on_loopback {
+            DnsServer::start(&h1, "", "127.0.0.1", zone)
+        } else {
+            DnsServer::start(&lab.outside(), "", lab.outside().addr, zone)
+        };
+        h1.ok("docker network create net");
+        for (name, label, kill_switch, leaks) in [
+            ("route", "", "ip route del default", false),
+            ("wall", "", "iptables -A OUTPUT -o eth0 -j DROP", false),
+            (
+                "exempt",
+                "-l pontoon.dns=host",
+                "ip route del default",
+                true,
+            ),
+        ] {
+            run(
+                &h1,
+                name,
+                &format!("--network net --cap-add NET_ADMIN {label}"),
+            );
+            let pid = pid(&h1, name);
+            wait_for_resolver(&h1, &pid);
+            h1.ok(&format!("nsenter -t {pid} -n {kill_switch}"));
+            // A socket that is open on the host serves for two seconds.
+            std::thread::sleep(std::time::Duration::from_secs(2));
+            let secret = format!("{name}.world.test");
+            dig(&h1, &pid, &secret);
+            wait_until(5, &format!("{secret} leaks: {leaks}"), || {
+                (upstream.queries_for(&secret) > 0) == leaks
+            });
+        }
+        lab.assert_clean();
+    }
+}
+
+#[lab::test(full)]
 fn failing_nameservers_are_skipped() {
     let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();

@@ -1,8 +1,9 @@
 //! Published ports together with the administrator's firewall rules.
 
 use crate::common::container::{address, run, unclaimed_datagrams};
+use crate::common::swarm::{CREATE_SERVICE, swarm_init};
 use crate::common::{
-    Shell as _, TestLab, add_ipv6_addresses, eventually_eq, skip_on_docker, wait_until,
+    Shell as _, TestLab, add_ipv6_addresses, binary, eventually_eq, skip_on_docker, wait_until,
 };
 use lab::Host;
 
@@ -46,11 +47,11 @@ table inet admin {{
 }
 
 #[lab::test(full)]
-fn input_rules_apply_to_published_ports_with_policy_host() {
+fn input_rules_apply_to_published_ports() {
     if skip_on_docker("the firewall's settings and chains are Pontoon's") {
         return;
     }
-    let lab = TestLab::with_flags(&[2], &["--firewall-policy=host"]);
+    let lab = TestLab::new(&[2]);
     let [h1, h2] = lab.hosts();
     add_ipv6_addresses(&[&h1, &h2]);
     h1.ok("docker network create --ipv6 --subnet fd66::/64 net");
@@ -60,7 +61,9 @@ fn input_rules_apply_to_published_ports_with_policy_host() {
     // Without input rules the port is open.
     eventually_eq(10, true, || reaches(&h2, &port));
     eventually_eq(10, true, || reaches(&h2, "fd99::1 8080"));
+    assert!(!h1.ok("nft list ruleset").contains("chain gate"));
     load_rules(&h1, &default_deny(""));
+    wait_until(5, "the port closes", || !reaches(&h2, &port));
     assert!(!reaches(&h2, &port) && !reaches(&h2, "fd99::1 8080"));
     // Connections from the host itself are not filtered.
     assert!(reaches(&h1, &port) && reaches(&h1, "127.0.0.1 8080"));
@@ -84,18 +87,83 @@ fn input_rules_apply_to_published_ports_with_policy_host() {
     let arrived = || unclaimed_datagrams(&h1, "web");
     h2.ok(&format!("bash -c 'echo hi > /dev/udp/{}/5300'", h1.addr));
     eventually_eq(10, "1".to_string(), arrived);
-    // The rules also apply to containers that connect to ports of their host.
-    h1.ok("docker run -d --name web2 -p 8181:80 busybox nc -ll -p 80 -e echo web");
-    let other = || {
-        h1.sh(&format!(
-            "docker exec other nc -w1 {} 8181 </dev/null",
-            h1.addr
-        ))
-        .stdout
-    };
-    assert_eq!(other(), "");
-    load_rules(&h1, &default_deny("tcp dport 8181 accept"));
-    eventually_eq(10, "web\n".to_string(), other);
+    // So does one that comes in fragments.
+    h2.ok(&format!(
+        "bash -c 'head -c 4000 /dev/zero > /dev/udp/{}/5300'",
+        h1.addr
+    ));
+    eventually_eq(10, "2".to_string(), arrived);
+
+    let start = "docker run -d --name web2 -p 8181:80 -p 127.0.0.1:8182:80 busybox nc -ll -p 80 -e echo web";
+    let warnings = h1.sh(start).stderr;
+    assert!(
+        warnings.contains("nft insert rule inet admin input tcp dport 8181 accept"),
+        "{warnings}"
+    );
+    assert!(!warnings.contains("8182"), "{warnings}");
+    let port = format!("{} 8181", h1.addr);
+    // The host's own containers are exempt.
+    eventually_eq(10, "web\n".to_string(), || {
+        h1.sh(&format!("docker exec other nc -w1 {port} </dev/null"))
+            .stdout
+    });
+    assert!(!reaches(&h2, &port));
+    h1.ok("nft insert rule inet admin input iifname eth0 tcp dport 8181 accept");
+    assert!(reaches(&h2, &port));
+    assert_eq!(h1.sh("docker create -p 8181:80 busybox true").stderr, "");
+    // Forward rules see the client's link, and the rules hold without the daemon.
+    h1.kill_daemon().unwrap();
+    assert!(reaches(&h2, &port));
+    h1.ok("nft 'table ip own { chain forward { type filter hook forward priority -10; iifname eth0 ct state new drop; }; }'");
+    assert!(!reaches(&h2, &port));
+    h1.start_daemon().unwrap();
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn an_upgrade_keeps_ports_open_that_the_firewall_would_close() {
+    if skip_on_docker("the firewall's settings and chains are Pontoon's") {
+        return;
+    }
+    let lab = TestLab::new(&[2]);
+    let [h1, h2] = lab.hosts();
+    run_web(&h1, "-p 8080:80");
+    let port = format!("{} 8080", h1.addr);
+    let kept = h1.dir().join("data/kept-settings.json");
+    // The last release has left no such file.
+    h1.stop_daemon().unwrap();
+    std::fs::remove_file(&kept).unwrap();
+    load_rules(&h1, &default_deny(""));
+    h1.start_daemon().unwrap();
+    eventually_eq(10, true, || reaches(&h2, &port));
+    let doctor = h1.sh(&format!("{} doctor", binary().display())).stdout;
+    assert!(doctor.contains("has kept firewall-policy"), "{doctor}");
+    assert!(doctor.contains("strangers reach port 8080/tcp"), "{doctor}");
+    assert!(reaches(&h2, &port));
+
+    std::fs::write(&kept, "{}").unwrap();
+    h1.restart_daemon().unwrap();
+    assert!(!reaches(&h2, &port));
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn the_setting_ip_holds_for_services() {
+    if skip_on_docker("Docker's routing mesh ignores it") {
+        return;
+    }
+    let lab = TestLab::with_flags(&[2], &["--ip=127.0.0.1"]);
+    let [h1, h2] = lab.hosts();
+    add_ipv6_addresses(&[&h1, &h2]);
+    swarm_init(&h1);
+    h1.ok(&format!(
+        "{CREATE_SERVICE} -p 8080:80 -p 8081:80 -l pontoon.publish.8081.bind={} busybox nc -ll -p 80 -e echo web",
+        h1.addr
+    ));
+    eventually_eq(60, true, || reaches(&h1, "127.0.0.1 8080"));
+    eventually_eq(10, true, || reaches(&h2, &format!("{} 8081", h1.addr)));
+    assert!(!reaches(&h2, &format!("{} 8080", h1.addr)));
+    assert!(!reaches(&h2, "fd99::1 8080"));
     lab.assert_clean();
 }
 

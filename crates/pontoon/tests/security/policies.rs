@@ -303,6 +303,13 @@ fn tasks_on_docker_nodes_are_known_by_their_service() {
     assert!(!reaches(&h2, &web, &db));
     wait_for_flow(&h1, "web db 80 dropped");
     assert!(pontoon(&h1, "flows").contains("No flows from h2"));
+
+    h1.ok(&format!("{CREATE_SERVICE} --name closed -l pontoon.allow.from=none --constraint node.role==worker {SERVER}"));
+    wait_until(30, "the task avoids Docker's node", || {
+        h1.ok("docker service ps --no-trunc closed")
+            .contains("Docker enforces no policy")
+    });
+    assert_eq!(h2.ok("docker ps -aq -f name=closed"), "");
     lab.assert_clean();
 }
 

@@ -364,10 +364,10 @@ fn a_worker_follows_an_older_backup_to_another_server_and_keeps_encrypting() {
     wait_until(30, "the worker takes the new address", || {
         h2.sh(&join_command(spare)).status == 0
     });
-    wait_until(60, "the manager warns", || {
-        spare.ok("docker info 2>&1").contains("the tunnel stays on")
+    wait_until(60, "the manager learns of the tunnel", || {
+        let state = spare.ok(&format!("{} swarm anywhere", binary().display()));
+        state.starts_with("on ")
     });
-    switch_on(spare, "");
     run(spare, "client", "--network app");
     wait_for_large_ping(spare, "client", "tasks.web");
     assert_eq!(h2.ok("docker ps -q"), task);

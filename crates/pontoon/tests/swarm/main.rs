@@ -41,6 +41,7 @@ mod path_mtu;
 mod path_views;
 mod placement;
 mod plugins;
+mod public_addresses;
 mod remote_tasks;
 mod sctp;
 mod secrets_at_rest;

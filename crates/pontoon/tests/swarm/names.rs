@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::container::{address, resolve};
+use crate::common::container::{address, resolve, run};
 use crate::common::swarm::{CREATE_SERVICE, task_on, wait_for_replicas};
-use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker};
+use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, wait_until};
 
 #[lab::test(full)]
 fn a_stacks_own_service_comes_before_a_strangers() {
@@ -41,6 +41,40 @@ networks: {{proxy: {{external: true}}}}",
         let expected = BTreeSet::from([address(&h2, &task_on(&h2, service), network)]);
         eventually_eq(30, expected, || resolve(&h1, &client, name));
     }
+    h1.ok("docker service scale -d shop_db=0");
+    wait_until(30, "the own service has no task", || {
+        resolve(&h1, &client, "shop_db").is_empty()
+    });
+    assert_eq!(resolve(&h1, &client, "db"), BTreeSet::new());
+    h1.ok("docker service rm shop_db");
+    let strangers = BTreeSet::from([address(&h2, &task_on(&h2, "blog_db"), "proxy")]);
+    eventually_eq(30, strangers, || resolve(&h1, &client, "db"));
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn no_stranger_answers_for_a_projects_stopped_service() {
+    if skip_on_docker("Docker lets the stranger answer") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    h1.ok("docker network create shared");
+    let options = |project: &str, service: &str| {
+        format!(
+            "--network shared --network-alias {service} -l com.docker.compose.project={project} -l com.docker.compose.service={service}"
+        )
+    };
+    run(&h1, "blog-db", &options("blog", "db"));
+    h1.ok(&format!(
+        "docker create --name shop-db --stop-timeout 0 {} busybox sleep 1d",
+        options("shop", "db")
+    ));
+    run(&h1, "shop-app", &options("shop", "app"));
+    assert_eq!(resolve(&h1, "shop-app", "db"), BTreeSet::new());
+    h1.ok("docker start shop-db");
+    let own = BTreeSet::from([address(&h1, "shop-db", "shared")]);
+    assert_eq!(resolve(&h1, "shop-app", "db"), own);
     lab.assert_clean();
 }
 

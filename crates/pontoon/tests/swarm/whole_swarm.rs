@@ -3,6 +3,7 @@
 use lab::Host;
 use serde_json::{Value, json};
 
+use super::encryption_failures::{capture, packets};
 use crate::common::background::Background;
 use crate::common::registry::{Options, Registry};
 use crate::common::swarm::{CREATE_SERVICE, swarm_join_as, wait_for_replicas};
@@ -271,6 +272,46 @@ fn check_images(all: &Host, [h1, h2, h3]: &[Host; 3]) {
     assert_eq!(h2.ok(&format!("docker images -q --no-trunc {name}")), id);
     all.ok(&format!("docker rmi again team/made {name}"));
     refuses(all, &format!("docker image inspect {id}"), "No such image");
+}
+
+#[lab::test(full)]
+fn a_pull_and_a_push_keep_the_registry_password_on_the_manager() {
+    if skip_on_docker("Docker has no endpoint for a whole swarm") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[2]);
+    let hosts = lab.hosts();
+    let [h1, h2] = &hosts;
+    let [all, _] = hosts.each_ref().map(start);
+    swarm_init(h1);
+    swarm_join(h2, h1);
+    let options = Options {
+        password: true,
+        ..Options::default()
+    };
+    let registry = Registry::start(h1, 5000, options);
+    let address = &registry.address;
+    let name = format!("{address}/private:1");
+    let id = h2.ok(&format!(
+        "echo x >{0}/f && tar cC {0} f | docker import - {name}",
+        h2.dir().display()
+    ));
+    let from_worker = capture(h2, "", "-i eth0 'tcp port 5000'");
+    let docker = format!("docker --config {}/client", h1.dir().display());
+    all.ok(&format!(
+        "echo open-sesame | {docker} login -u me --password-stdin {address} 2>&1"
+    ));
+    wait_until(60, "the manager sees the worker's image", || {
+        all.sh(&format!("docker image inspect {name}")).status == 0
+    });
+    all.ok(&format!("{docker} push {name} && docker rmi -f {id}"));
+    let pulled = all.ok(&format!("{docker} pull {name}"));
+    assert!(pulled.contains("h2: Got"), "{pulled}");
+    let facts = format!("docker image inspect -f '{{{{.Id}}}} {{{{.RepoDigests}}}}' {name}");
+    assert_eq!(h2.ok(&facts), h1.ok(&facts));
+    assert_eq!(packets(&from_worker), Vec::<String>::new());
+    drop(from_worker);
+    lab.assert_clean();
 }
 
 /// One name stands for different images, and one image has a name on only some nodes.

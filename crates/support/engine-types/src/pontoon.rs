@@ -211,3 +211,12 @@ pub struct MoveProgress {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_done: bool,
 }
+
+/// An element of `GET /pontoon/closed-ports`: published ports that the host's firewall does not open to everybody.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ClosedPort {
+    /// Such as `80/tcp` or `8000-8009/udp`.
+    pub port: String,
+    pub opening_command: String,
+}

@@ -1,11 +1,12 @@
 //! This node's membership in a swarm, and the parts that run while it is a member.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use engine_types::Result;
 use parking_lot::{Mutex, MutexGuard};
 use swarm::agent::Agent;
+use swarm::anywhere::{Report, encryption};
 use swarm::ca::Identity;
 use swarm::manager::{ControlClient, Manager};
 use swarm_wire::pb;
@@ -64,6 +65,8 @@ pub struct LocalNode {
     pub inspected_nodes: tokio::sync::Mutex<VecDeque<Arc<pb::Node>>>,
     /// The nodes whose changes this manager has not been able to write to the index.
     pub outdated_in_index: Mutex<BTreeSet<String>>,
+    /// By image id: a node that has the image, while this manager fetches it.
+    pub image_holders: Mutex<BTreeMap<String, String>>,
     membership: Mutex<Membership>,
 }
 
@@ -108,7 +111,39 @@ impl OwnManager {
     }
 }
 
+/// The most nodes that a warning names.
+pub const MAX_NAMED: usize = 10;
+
 impl Member {
+    /// Names the hosts that do not answer on the VXLAN port.
+    pub fn closed_port_warning(&self) -> Option<String> {
+        let silent = self.silent_hosts.borrow();
+        let hosts = Vec::from_iter(silent.iter().take(MAX_NAMED).map(ToString::to_string));
+        if hosts.is_empty() || self.context.anywhere.is_on() {
+            return None;
+        }
+        let port = self.context.networks.vxlan_port();
+        let port = port.unwrap_or(ipam::vxlan::DEFAULT_PORT);
+        Some(format!(
+            "WARNING: overlay networks and published ports do not reach the containers on {}. Open {port}/udp \
+             between the nodes (4500/udp for an encrypted ingress network), also in the provider's firewall, or run `pontoon swarm anywhere on`",
+            hosts.join(", ")
+        ))
+    }
+
+    /// Says why this node's tunnel does not work, or why the node waits for it.
+    pub fn tunnel_problem(&self) -> Option<String> {
+        let status = self.agent.status();
+        let status = status.borrow();
+        let waiting = status
+            .node
+            .as_ref()
+            .filter(|node| encryption::is_waiting(node));
+        waiting
+            .and_then(Report::problem_of)
+            .or_else(|| self.context.anywhere.reach.problem())
+    }
+
     pub fn is_drained(&self) -> bool {
         let status = self.agent.status();
         let status = status.borrow();
@@ -133,6 +168,7 @@ impl LocalNode {
             transition: tokio::sync::Mutex::new(()),
             inspected_nodes: Default::default(),
             outdated_in_index: Mutex::default(),
+            image_holders: Mutex::default(),
             membership: Mutex::new(Membership::Inactive {
                 error: String::new(),
             }),

@@ -14,7 +14,7 @@ impl Batch<'_> {
         for change in changes.iter().filter(|c| c.key.item == Item::ReceiveAgain) {
             self.outcome.done.push(change.clone());
             if let Err(error) = self.kernel.set_receive_again(change.new.is_some()) {
-                tracing::warn!(%error, "IPv6 clients of relayed ports may have to repeat their first packet");
+                tracing::warn!(%error, "clients of published ports may have to repeat their first packet");
             }
         }
     }

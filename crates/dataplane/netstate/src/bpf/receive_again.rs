@@ -16,6 +16,8 @@ static OBJECT: &File = &File(*include_bytes!(concat!(
 pub const RECEIVE_AGAIN_MARK: u32 = 0x706f_6167;
 /// Marks the copy of a fragment, which tells the program the incoming link.
 pub const NOTE_LINK_MARK: u32 = 0x706f_6e6c;
+/// Marks a packet of a local socket that is to arrive on the link whose index is its priority.
+pub const PROBE_MARK: u32 = 0x706f_7370;
 
 pub fn attach() -> io::Result<()> {
     let mut programs = Source::read(OBJECT)?.load(BTreeMap::new())?.programs;

@@ -10,6 +10,7 @@ use subprocess::firewall::Iptables;
 use super::firewalld;
 use super::worker::{self, Shared};
 use crate::desired::Desired;
+use crate::nftables::input_firewall::InputFilters;
 use crate::row::key::{Item, Key, NftItem};
 use crate::row::nft::{Family, Table, Value};
 
@@ -102,6 +103,11 @@ impl Keeper {
     /// The chains of `iptables` that drop some IPv4 clients, and have no such rule for IPv6.
     pub fn lacking_ipv6(&self, filters_ipv6: bool) -> Vec<String> {
         self.shared.dropping.borrow().lacking_ipv6(filters_ipv6)
+    }
+
+    /// The input rules of `iptables-legacy`, as they were at the last update.
+    pub fn input_filters(&self) -> InputFilters {
+        self.shared.dropping.borrow().input.clone()
     }
 
     pub fn look_soon(&self) {

@@ -18,6 +18,9 @@ use std::io;
 
 use subprocess::firewall::Iptables;
 
+use crate::netlink::{Protocol, Socket};
+use crate::nftables::input_filters;
+
 pub use keeper::HostFirewall;
 pub(crate) use keeper::{Keeper, PendingUpdate};
 
@@ -38,6 +41,19 @@ pub fn clear_host_firewall() -> io::Result<()> {
         firewalld::keep(&BTreeSet::new(), is_bridge_name)?;
     }
     Ok(())
+}
+
+/// Whether other programs than `own` have input rules that may drop a connection, in the caller's network namespace.
+pub fn has_input_firewall(own: &str) -> io::Result<bool> {
+    let mut socket = Socket::open(Protocol::Netfilter)?;
+    let mut filters = input_filters::read(&mut socket, own).map_err(|nack| nack.errno)?;
+    for (program, v6) in [(Iptables::V4, false), (Iptables::V6, true)] {
+        if program.has_legacy_filter() {
+            let listing = program.hidden_legacy().unwrap_or(program).list("filter")?;
+            filters.merge(&own_rules::input_filters(&listing.unwrap_or_default(), v6));
+        }
+    }
+    Ok(filters.ipv4.is_some() || filters.ipv6.is_some())
 }
 
 /// Whether Docker gives a bridge such a name.

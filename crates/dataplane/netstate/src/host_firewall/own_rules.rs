@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use ipnet::Ipv6Net;
 
 use super::iptables::{drops_by_default, is_catch_all, rules};
+use crate::nftables::input_firewall::{InputFilters, InputFirewall};
 use crate::relay_probes::RELAY_PROBES;
 
 const FORWARD: &str = "FORWARD";
@@ -24,13 +25,17 @@ const PROGRAMS: [&str; 12] = [
 /// The administrator's chains that may drop a client's first packet, for IPv4 and for IPv6. A family is `None` if it was not
 /// listed.
 #[derive(Default)]
-pub struct DroppingChains([Option<BTreeSet<&'static str>>; 2]);
+pub struct DroppingChains {
+    forward: [Option<BTreeSet<&'static str>>; 2],
+    pub input: InputFilters,
+}
 
 impl DroppingChains {
     /// `listing` is the output of `-S`. With `accepts_bridges`, our own rules come before the default of FORWARD.
     pub fn add(&mut self, listing: &str, v6: bool, accepts_bridges: bool) {
         let family = usize::from(v6);
-        let chains = self.0[family].get_or_insert_default();
+        self.input.merge(&input_filters(listing, v6));
+        let chains = self.forward[family].get_or_insert_default();
         if !accepts_bridges && drops_by_default(listing) {
             chains.insert(FORWARD);
         }
@@ -43,11 +48,28 @@ impl DroppingChains {
 
     /// If `ip6tables` was not listed, `filters_ipv6` stands for all its chains.
     pub fn lacking_ipv6(&self, filters_ipv6: bool) -> Vec<String> {
-        let [v4, v6] = &self.0;
+        let [v4, v6] = &self.forward;
         let has_ipv6 = |name| v6.as_ref().map_or(filters_ipv6, |all| all.contains(name));
         let chains = v4.iter().flatten().filter(|name| !has_ipv6(**name));
         chains.map(|name| format!("chain {name}")).collect()
     }
+}
+
+/// Reads the chain INPUT in the output of `-S`.
+pub fn input_filters(listing: &str, v6: bool) -> InputFilters {
+    let mut filters = InputFilters::default();
+    if listing.lines().any(|line| line == "-P INPUT DROP") || may_drop(listing, "INPUT") {
+        let is_ufw = listing.lines().any(|line| line.starts_with("-N ufw"));
+        let firewall = if is_ufw {
+            InputFirewall::Ufw
+        } else {
+            InputFirewall::Iptables
+        };
+        filters.add_firewall(firewall, v6);
+        filters.has_ipv4_rules = !v6;
+        filters.has_ipv6_rules = v6;
+    }
+    filters
 }
 
 fn may_drop(listing: &str, first: &str) -> bool {

@@ -62,6 +62,7 @@ const SNAT: u32 = 0;
 const DNAT: u32 = 1;
 /// Shift a port range instead of picking a port from it. The offset is counted from port 0.
 const NF_NAT_RANGE_PROTO_OFFSET: u32 = 1 << 5;
+const NF_NAT_RANGE_NETMAP: u32 = 1 << 6;
 
 pub(super) const NFPROTO_IPV4: u8 = 2;
 pub(super) const NFPROTO_IPV6: u8 = 10;
@@ -429,6 +430,15 @@ impl Writer<'_> {
                 data.be32(NFTA_MASQ_FLAGS, NF_NAT_RANGE_PROTO_RANDOM_FULLY);
             }),
             Statement::Masquerade => self.expr("masq", |_| {}),
+            Statement::SnatPrefix(prefix) => {
+                self.immediate(REG32, &prefix.network().octets());
+                self.immediate(REG32 + 4, &prefix.broadcast().octets());
+                self.expr("nat", |m| {
+                    m.be32(1, SNAT).be32(2, NFPROTO_IPV4.into());
+                    m.be32(3, REG32).be32(4, REG32 + 4);
+                    m.be32(7, NF_NAT_RANGE_NETMAP);
+                });
+            }
             Statement::Snat { to, port } => self.nat_to(SNAT, *to, port.as_slice()),
             Statement::Dnat { to, port } => self.nat_to(DNAT, *to, port.as_slice()),
             Statement::DnatShifted { to, ports } => self.nat_to(DNAT, *to, ports),

@@ -7,6 +7,7 @@ use super::fields::{CT_DST_IP6, CT_SRC_IP6, CT_STATE, META_IIFNAME, META_NFPROTO
 use super::foreign_rules::{
     CMP_DATA, CMP_OP, Expression, LOOKUP_DREG, META_KEY, PAYLOAD_BASE, PAYLOAD_OFFSET, expressions,
 };
+use super::input_firewall::InputFilters;
 use super::read::{self, dump};
 use super::{messages as m, values};
 use crate::RELAY_PROBES;
@@ -27,15 +28,16 @@ const IPV6_DESTINATION: u32 = 24;
 /// The rules of these tables are not about published ports.
 const OTHER_TABLES: [&str; 2] = ["firewalld", "libvirt_network"];
 
-/// What the host's own firewall does at the forward hook.
+/// What the host's own firewall does at the forward hook, and at the input hook.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ForwardFilters {
+pub struct HostFilters {
     /// A rule may drop IPv6 packets.
     pub filters_ipv6: bool,
     /// The administrator's chains and tables that drop some IPv4 clients, and have no such rule for IPv6.
     pub lacking_ipv6: Vec<String>,
     /// The administrator's tables that drop all relayed IPv6 clients by a chain's policy.
     pub closing_ipv6: Vec<String>,
+    pub input: InputFilters,
 }
 
 /// The packets that a rule is for.
@@ -47,13 +49,27 @@ struct Packets {
 }
 
 impl Packets {
+    /// Returns all IP packets that a table of this family sees.
+    fn of_family(family: Family) -> Option<Self> {
+        let version = match family {
+            Family::Ip => Version::Four,
+            Family::Ip6 => Version::Six,
+            Family::Inet => Version::Both,
+            Family::Bridge | Family::Netdev => return None,
+        };
+        Some(Self {
+            version,
+            has_new_clients: true,
+        })
+    }
+
     fn has_ipv6_clients(&self) -> bool {
         self.has_new_clients && self.version != Version::Four
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Version {
+pub(super) enum Version {
     Four,
     Six,
     Both,
@@ -104,23 +120,18 @@ pub fn dropping_forward_chains() -> std::io::Result<Vec<String>> {
 }
 
 /// Skips tables whose names begin with `own`. The lists leave out the table of `iptables`.
-pub fn read(socket: &mut Socket, own: &str) -> Result<ForwardFilters, Nack> {
-    let mut filters = ForwardFilters::default();
+pub fn read(socket: &mut Socket, own: &str) -> Result<HostFilters, Nack> {
+    let mut filters = HostFilters::default();
     let mut dropped_in = BTreeMap::<String, BTreeSet<Version>>::new();
     for table in read::tables(socket, &Ns::Host)? {
-        let version = match table.family {
-            _ if table.name.starts_with(own) => continue,
-            Family::Ip => Version::Four,
-            Family::Ip6 => Version::Six,
-            Family::Inet => Version::Both,
-            Family::Bridge | Family::Netdev => continue,
+        let Some(all) = Packets::of_family(table.family) else {
+            continue;
         };
+        if table.name.starts_with(own) {
+            continue;
+        }
         for chain in forward_chains(socket, &table)? {
             let rules = dump(socket, read::request(&table, m::GETRULE))?;
-            let all = Packets {
-                version,
-                has_new_clients: true,
-            };
             let mut dropped = reaching(&rules, &chain.name, all, Outcome::Drop);
             dropped.extend(drops_by_default(&chain).then_some(all));
             filters.filters_ipv6 |= dropped.iter().any(|p| p.version != Version::Four);
@@ -142,6 +153,22 @@ pub fn read(socket: &mut Socket, own: &str) -> Result<ForwardFilters, Nack> {
     dropped_in.retain(|_, all| all.contains(&Version::Four) && !all.contains(&Version::Six));
     filters.lacking_ipv6 = dropped_in.into_keys().collect();
     Ok(filters)
+}
+
+/// Lists the IP versions for which a base chain may drop a new connection.
+pub(super) fn dropped_versions(
+    socket: &mut Socket,
+    chain: &Chain,
+) -> Result<BTreeSet<Version>, Nack> {
+    let Some(all) = Packets::of_family(chain.table.family) else {
+        return Ok(BTreeSet::new());
+    };
+    let rules = dump(socket, read::request(&chain.table, m::GETRULE))?;
+    let mut dropped = reaching(&rules, &chain.name, all, Outcome::Drop);
+    dropped.extend(drops_by_default(chain).then_some(all));
+    // A rule for one IPv6 destination misses the relay's probes, but not the host's own address.
+    dropped.retain(|packets| packets.has_new_clients || packets.version == Version::Six);
+    Ok(dropped.into_iter().map(|packets| packets.version).collect())
 }
 
 fn forward_chains(socket: &mut Socket, table: &Table) -> Result<Vec<Chain>, Nack> {

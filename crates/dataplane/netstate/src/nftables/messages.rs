@@ -193,6 +193,9 @@ pub fn delete_chain(chain: &Chain) -> Msg {
     msg
 }
 
+const SET_DESC_SIZE: u16 = 1;
+/// The host's dynamic sets have an element for each new connection, and the default size would limit their rate.
+const MAX_HOST_ELEMENTS: u32 = 1 << 18;
 const INTERVALS: &str = "intervals need addresses, ports or protocols";
 
 /// `id` must be unique within the transaction.
@@ -230,6 +233,9 @@ pub fn add_set(set: &Set, id: u32) -> Result<Msg, String> {
     }
     if set.key.len() > 1 {
         msg.nest(SET_DESC, |m| {
+            if set.timeout.is_some() && set.table.ns == Ns::Host {
+                m.be32(SET_DESC_SIZE, MAX_HOST_ELEMENTS);
+            }
             m.nest(SET_DESC_CONCAT, |m| {
                 for field in &set.key {
                     m.nest(LIST_ELEM, |m| {

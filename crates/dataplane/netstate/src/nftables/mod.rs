@@ -12,6 +12,8 @@ mod expressions;
 mod fields;
 mod foreign_rules;
 pub mod forward_filters;
+pub mod input_filters;
+pub mod input_firewall;
 pub mod inspection;
 pub mod messages;
 pub mod owned;

@@ -142,6 +142,18 @@ pub(super) fn set_elements(
     dump(socket, request)
 }
 
+/// Asks for one element of a set. The answer is `ENOENT` if it is missing.
+pub fn element_request(table: &Table, set: &str, key: &[Value]) -> Msg {
+    const LIST_ELEM: u16 = 1;
+    const ELEMENT_KEY: u16 = 1;
+    let mut request = request(table, m::GETSETELEM);
+    request.str(m::ELEMENTS_SET, set);
+    request.nest(m::ELEMENTS, |list| {
+        list.nest(LIST_ELEM, |element| values::put(element, ELEMENT_KEY, key));
+    });
+    request
+}
+
 /// Returns the attributes of each element in the answer of [`set_elements`].
 pub(super) fn each_element(replies: &[Reply]) -> impl Iterator<Item = &[u8]> {
     replies

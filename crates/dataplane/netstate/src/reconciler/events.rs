@@ -30,7 +30,8 @@ impl Reconciler {
             nftables_monitor,
             dirty,
             host_firewall,
-            forward_filters,
+            host_filters,
+            foreign_tables_changed,
             ..
         } = self;
         let (mut routes_changed, mut differing) = (false, BTreeSet::new());
@@ -60,7 +61,8 @@ impl Reconciler {
                     ns == Ns::Host && !own_change && inspection::is_affected_by(raw.kind, raw.body);
                 let table = read::notification(raw.kind, raw.body, &ns).filter(|_| !own_change);
                 if ns == Ns::Host && table.is_some() {
-                    *forward_filters = None;
+                    *host_filters = None;
+                    foreign_tables_changed.send_replace(());
                 }
                 if let (Ns::Host, Some(table), Some(keeper)) = (&ns, &table, &*host_firewall) {
                     keeper.notice(table);
@@ -80,7 +82,7 @@ impl Reconciler {
         if rtnetlink.is_err() || nftables.is_err() {
             tracing::debug!("kernel notifications were lost: comparing all namespaces");
             self.host_firewall.iter().for_each(Keeper::look_soon);
-            self.forward_filters = None;
+            self.host_filters = None;
             for ns in self.desired.namespaces() {
                 self.dirty.insert(ns, Dirty::all_declared());
             }

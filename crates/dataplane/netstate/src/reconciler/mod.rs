@@ -35,7 +35,7 @@ use crate::kernel::Kernel;
 use crate::namespaces::Namespaces;
 use crate::netlink::{Monitor, Protocol};
 use crate::nftables::cache::Cache;
-use crate::nftables::forward_filters::ForwardFilters;
+use crate::nftables::forward_filters::HostFilters;
 use crate::nftables::probe::Probe;
 use crate::report::{FastPathUse, FoundLink, RecentTraffic, SeenFlows, Stats, Traffic};
 use crate::row::{Ns, Row};
@@ -136,8 +136,9 @@ pub struct Reconciler {
     forwarding_restrictions: [Vec<Row>; 2],
     host_firewall: Option<Keeper>,
     /// `None` after another program has changed the host's tables.
-    forward_filters: Option<ForwardFilters>,
+    host_filters: Option<HostFilters>,
     host_routes_changed: watch::Sender<()>,
+    foreign_tables_changed: watch::Sender<()>,
     rtnetlink_monitor: Monitor,
     nftables_monitor: Monitor,
     dirty: BTreeMap<Ns, Dirty>,
@@ -199,8 +200,9 @@ impl Reconciler {
             remove_undeclared: false,
             forwarding_restrictions: Default::default(),
             host_firewall: None,
-            forward_filters: None,
+            host_filters: None,
             host_routes_changed: watch::Sender::new(()),
+            foreign_tables_changed: watch::Sender::new(()),
             rtnetlink_monitor: listen(Protocol::Route, ROUTE_GROUPS)?,
             nftables_monitor: listen(Protocol::Netfilter, NFTABLES_GROUP)?,
             dirty: BTreeMap::new(),

@@ -131,7 +131,7 @@ pub enum Row {
         crossing: String,
     },
     /// A packet that the host sends to its loopback interface with [`RECEIVE_AGAIN_MARK`](crate::RECEIVE_AGAIN_MARK) arrives once
-    /// more on the link where it came in, in a multicast frame. If it was reassembled, its last fragment must have been sent there just
+    /// more on the link where it came in, in a multicast frame. If an IPv6 packet was reassembled, its last fragment must have been sent there just
     /// before, with [`NOTE_LINK_MARK`](crate::NOTE_LINK_MARK).
     ///
     /// Rules have to work without this row. So a failure is logged, and not an error.

@@ -303,6 +303,8 @@ pub enum Statement {
         to: std::net::IpAddr,
         port: Option<u16>,
     },
+    /// `snat ip prefix to subnet`: replaces the source's prefix, and keeps its other bits.
+    SnatPrefix(ipnet::Ipv4Net),
     /// `dnat to addr:first-last`, where port `p` becomes `first + p % (last - first + 1)`. That shifts a whole range.
     DnatShifted {
         to: std::net::IpAddr,

@@ -304,6 +304,7 @@ impl Display for Statement {
             Statement::Verdict(verdict) => verdict.fmt(f),
             Statement::MasqueradeRandomly => f.write_str("masquerade fully-random"),
             Statement::Masquerade => f.write_str("masquerade"),
+            Statement::SnatPrefix(prefix) => write!(f, "snat ip prefix to {prefix}"),
             Statement::Snat { to, port } => nat(f, "snat", *to, *port),
             Statement::Dnat { to, port } => nat(f, "dnat", *to, *port),
             Statement::DnatShifted {

@@ -139,6 +139,12 @@ impl Engine {
                 .await?,
         );
 
+        if is_private && !record.managed {
+            // An invalid port fails the start.
+            let ports = cnm::ports::published(&record.published_ports()).unwrap_or_default();
+            warnings.extend(inner.networks.closed_port_warnings(&ports, false).await);
+        }
+
         let id = id::random()?;
         if record.config.hostname.is_empty() {
             let is_host =

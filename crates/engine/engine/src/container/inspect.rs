@@ -73,10 +73,7 @@ impl Engine {
             driver: "overlay2".to_owned(),
             platform: "linux".to_owned(),
             app_armor_profile: apparmor::profile_in(&inner.bundle(&container.id)).unwrap_or_else(
-                || {
-                    apparmor::profile(&record.host_config, &inner.config.defaults.seccomp)
-                        .to_owned()
-                },
+                || apparmor::profile(&record.host_config, &inner.config.defaults).to_owned(),
             ),
             exec_ids: Some(execs).filter(|execs| !execs.is_empty()),
             host_config: Some(host),

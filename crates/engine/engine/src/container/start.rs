@@ -112,11 +112,11 @@ impl Engine {
             inner.volumes.mount(&container.id, &mut mounts).await?;
             let (inner, container, record) = (inner.clone(), container.clone(), record.clone());
             let prepare = move || {
+                inner.runtimes.safe_binary(&record.host_config.runtime)?;
                 create_bind_sources(&mut mounts, &record, &inner.volumes.used)?;
                 check_propagation(&mounts, &record.host_config)?;
                 let user = inner.prepare_filesystem(&container.id, &record)?;
-                let apparmor =
-                    apparmor::prepare(&record.host_config, &inner.config.defaults.seccomp)?;
+                let apparmor = apparmor::prepare(&record.host_config, &inner.config.defaults)?;
                 Ok((user, apparmor, mounts))
             };
             blocking(prepare).await

@@ -2,7 +2,7 @@
 
 use engine_types::{Error, Filters, Result};
 use image_name::{Reference, canonical};
-use registry::{Credentials, Found, Manifest, Platform};
+use registry::{Access, Credentials, Found, Manifest, Platform};
 use serde_json::{Value, json};
 
 use crate::engine::Engine;
@@ -19,6 +19,28 @@ impl Engine {
             Err(error) => Err(Error::unauthorized(error)),
             Ok(token) => Ok(token),
         }
+    }
+
+    /// Trades the header `X-Registry-Auth` for one that only allows pulls from one repository, for a short time.
+    pub async fn registry_pull_header(&self, repository: &str, auth: &str) -> Result<String> {
+        let credentials = Credentials::from_header(auth)?;
+        let registries = self.inner.registries();
+        let opened = registries
+            .open(&canonical(repository), Access::Pull, &credentials)
+            .await?;
+        let missing = || {
+            Error::unavailable(
+                "the registry issues no short-lived token: pull on that node's own socket",
+            )
+        };
+        Ok(Credentials::header_for_token(
+            &opened.token().await?.ok_or_else(missing)?,
+        ))
+    }
+
+    /// Whether the header `X-Registry-Auth` has a password or a token.
+    pub fn is_registry_secret(auth: &str) -> bool {
+        Credentials::from_header(auth).is_ok_and(|credentials| credentials.has_secret())
     }
 
     /// `docker search`. The term may begin with a registry: `registry.example.com/app`.

@@ -20,12 +20,44 @@ use crate::spec::security::may_change_network;
 use crate::state::container::Container;
 
 impl Inner {
+    /// Lists the services of a container's Compose project that have a container on one of its networks.
+    fn project_services(&self, own: &Record) -> BTreeSet<String> {
+        let project =
+            |record: &Record| Some(policy::stack(record.config.labels.as_ref()?).to_owned());
+        let Some(own_project) = project(own).filter(|name| !name.is_empty() && !own.managed) else {
+            return BTreeSet::new();
+        };
+        let service = |other: &Record| {
+            let name = other.config.labels.as_ref()?.get(policy::COMPOSE_SERVICE)?;
+            let mut shared = other
+                .networks
+                .iter()
+                .filter(|(network, _)| own.networks.contains_key(*network));
+            // A container of `compose run` lacks the alias.
+            let is_reached = shared.any(|(_, request)| {
+                request
+                    .settings
+                    .aliases
+                    .iter()
+                    .flatten()
+                    .any(|alias| alias == name)
+            });
+            (is_reached && project(other)? == own_project).then(|| name.to_lowercase())
+        };
+        let containers = self.containers.all();
+        containers
+            .iter()
+            .filter_map(|other| other.with(service))
+            .collect()
+    }
+
     /// Creates the sandbox and connects it to all networks in the record. On failure, nothing is left.
     pub async fn create_sandbox(&self, container: &Container) -> Result<SandboxInfo> {
         let begin = Instant::now();
         let record = container.record();
         let owner = self.network_owner(&container.id);
-        let spec = sandbox_spec(&container.id, owner, &record, self.data_dir(&container.id))?;
+        let mut spec = sandbox_spec(&container.id, owner, &record, self.data_dir(&container.id))?;
+        spec.project_services = self.project_services(&record);
         let sandbox = self
             .networks
             .sandbox_create(spec)
@@ -291,6 +323,7 @@ fn sandbox_spec(id: &str, owner: String, record: &Record, dir: PathBuf) -> Resul
         exposed: cnm::ports::exposed(exposed),
         interfaces: record.interfaces.clone(),
         labels: record.own_labels(),
+        project_services: BTreeSet::new(),
         takes_ipv6_clients: false,
         role: cnm::model::Role::Own,
         // The controller knows these.

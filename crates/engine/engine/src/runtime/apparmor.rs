@@ -11,6 +11,7 @@ use serde_json::Value;
 use subprocess::Call;
 
 use super::programs::find_program;
+use crate::config::Defaults;
 use crate::error::Doing;
 
 const DEFAULT: &str = "docker-default";
@@ -42,12 +43,13 @@ fn chosen<'a>(host: &'a HostConfig, kind: &str) -> Option<&'a str> {
 }
 
 /// The container's profile. Empty if it gets none.
-pub(crate) fn profile<'a>(host: &'a HostConfig, default_seccomp: &str) -> &'a str {
-    let has_own_seccomp = chosen(host, "seccomp").unwrap_or(default_seccomp) != "builtin";
+pub(crate) fn profile<'a>(host: &'a HostConfig, defaults: &'a Defaults) -> &'a str {
+    let has_own_seccomp = chosen(host, "seccomp").unwrap_or(&defaults.seccomp) != "builtin";
     match chosen(host, "apparmor") {
-        Some(name) if is_enabled() => name,
-        _ if parser().is_none() => "",
+        _ if !is_enabled() => "",
+        Some(name) => name,
         _ if host.privileged => UNCONFINED,
+        _ if !defaults.apparmor.is_empty() => &defaults.apparmor,
         _ if has_own_seccomp && !has_administrators_default() => WITH_SOCKETS,
         _ => DEFAULT,
     }
@@ -72,8 +74,8 @@ pub(crate) fn warning(host: &HostConfig) -> Option<String> {
 }
 
 /// Returns the profile for the runtime's configuration, once it is in the kernel.
-pub(crate) fn prepare(host: &HostConfig, default_seccomp: &str) -> Result<Option<String>> {
-    let name = profile(host, default_seccomp);
+pub(crate) fn prepare(host: &HostConfig, defaults: &Defaults) -> Result<Option<String>> {
+    let name = profile(host, defaults);
     if matches!(name, "" | UNCONFINED) {
         return Ok(None);
     }
@@ -81,16 +83,18 @@ pub(crate) fn prepare(host: &HostConfig, default_seccomp: &str) -> Result<Option
     let loaded = std::fs::read_to_string(LOADED).doing("list AppArmor's profiles")?;
     let mut names = loaded.lines().filter_map(|line| line.rsplit_once(" ("));
     if !names.any(|(loaded, _)| loaded == name) {
-        match parser() {
-            Some(parser) if [DEFAULT, WITH_SOCKETS].contains(&name) => {
-                load(&parser, name, name == WITH_SOCKETS)?
-            }
-            _ => {
-                return Err(Error::invalid(format!(
-                    "the AppArmor profile {name:?} is not loaded: load it with apparmor_parser -r FILE"
-                )));
-            }
+        if ![DEFAULT, WITH_SOCKETS].contains(&name) {
+            return Err(Error::invalid(format!(
+                "the AppArmor profile {name:?} is not loaded: load it with apparmor_parser -r FILE"
+            )));
         }
+        let parser = parser().ok_or_else(|| {
+            Error::system(
+                "AppArmor is enabled, but apparmor_parser is missing: install the package apparmor. To run \
+                 without a profile, use --security-opt apparmor=unconfined, or the setting apparmor-profile",
+            )
+        })?;
+        load(&parser, name, name == WITH_SOCKETS)?;
     }
     Ok(Some(name.to_owned()))
 }
@@ -100,9 +104,9 @@ pub(crate) fn prepare(host: &HostConfig, default_seccomp: &str) -> Result<Option
 ///
 /// `containers` are the settings and bundles of those that run. Up to 0.4.0, they got the default profile also where they now get
 /// [`WITH_SOCKETS`], and they must not lose their sockets.
-pub(crate) fn update_default(containers: &[(HostConfig, PathBuf)], default_seccomp: &str) {
+pub(crate) fn update_default(containers: &[(HostConfig, PathBuf)], defaults: &Defaults) {
     let needs_sockets = containers.iter().any(|(host, bundle)| {
-        profile(host, default_seccomp) == WITH_SOCKETS
+        profile(host, defaults) == WITH_SOCKETS
             && profile_in(bundle).is_some_and(|name| name == DEFAULT)
     });
     if needs_sockets {

@@ -14,6 +14,7 @@ use subprocess::Call;
 use tokio::process::Command;
 
 use super::programs::find_program;
+use super::runc_escapes::{RUNC_ADVICE, runc_escapes};
 use super::{cgroup, plain_runc};
 use crate::config::Config;
 use crate::error::{Doing, blocking};
@@ -35,6 +36,7 @@ pub(crate) struct Runtimes {
     answers: Mutex<BTreeMap<(Program, &'static str), String>>,
     /// Whether a program is built from runc's source.
     plain: Mutex<BTreeMap<Program, bool>>,
+    escapes: Mutex<BTreeMap<Program, Vec<&'static str>>>,
 }
 
 /// One version of a runtime's program. A package may replace it while the daemon runs.
@@ -64,6 +66,7 @@ impl Runtimes {
             cgroups: tokio::sync::RwLock::default(),
             answers: Mutex::default(),
             plain: Mutex::default(),
+            escapes: Mutex::default(),
         }
     }
 
@@ -124,6 +127,29 @@ impl Runtimes {
         find_program(binary).ok_or_else(|| {
             Error::system(format!("runtime {name:?}: there is no program {binary:?}"))
         })
+    }
+
+    /// The program of a runtime that is to start a container or a build. The first call for a program blocks while it is examined.
+    pub fn safe_binary(&self, name: &str) -> Result<PathBuf> {
+        let path = self.binary(name)?;
+        // Whoever asks for another runtime than the default has named it.
+        if !self.config.load().refuses_escapes || self.binary("").ok().as_ref() != Some(&path) {
+            return Ok(path);
+        }
+        let Some(program) = Program::at(path.clone()) else {
+            return Ok(path);
+        };
+        let known = self.escapes.lock().get(&program).cloned();
+        let escapes = known.unwrap_or_else(|| runc_escapes(&path));
+        self.escapes.lock().insert(program, escapes.clone());
+        if escapes.is_empty() {
+            return Ok(path);
+        }
+        Err(Error::system(format!(
+            "{} has known escapes ({}): {RUNC_ADVICE}",
+            path.display(),
+            escapes.join(", ")
+        )))
     }
 
     /// Whether a runtime needs none of the precautions for crun. Some hosts install crun as `runc`.
@@ -302,6 +328,7 @@ async fn a_runtime_is_asked_again_when_its_program_is_replaced() {
         runtimes: [("runc".into(), program.display().to_string())].into(),
         default_runtime: "runc".into(),
         prefers_crun: false,
+        refuses_escapes: false,
         crun_under_systemd: false,
         conmon: PathBuf::new(),
         labels: Vec::new(),

@@ -1,21 +1,37 @@
-//! The known escapes from containers that a runc has, by its version and by its package's changelog.
+//! The known escapes from containers that a runc or crun has, by its version and by its package's changelog.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use subprocess::Call;
 
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The places of the runc that Pontoon's archives and packages bring.
+const OWN_RUNC: [&str; 2] = [
+    "/usr/local/libexec/pontoon/runc",
+    "/usr/libexec/pontoon/runc",
+];
+pub const RUNC_ADVICE: &str = "install Pontoon from a release's archive or package, which bring a current runc, or put one at \
+    /usr/local/sbin/runc. To use this runtime all the same, name it in /etc/docker/daemon.json, as in {\"default-runtime\": \"runc\"}";
 
-/// Returns the CVEs of the escapes that this program has. There are none if it is no runc, or does not tell its version.
+/// Finds the runc that was installed with Pontoon.
+pub fn own_runc() -> Option<PathBuf> {
+    OWN_RUNC
+        .into_iter()
+        .map(PathBuf::from)
+        .find(|path| path.exists())
+}
+
+/// Returns the CVEs of the escapes that this program has. There are none if it is another runtime, or does not tell its version.
 pub fn runc_escapes(program: &Path) -> Vec<&'static str> {
     let said = output(program, &["--version"]).unwrap_or_default();
     let words = Vec::from_iter(said.split_whitespace());
-    let ["runc", "version", version, ..] = words[..] else {
-        return Vec::new();
+    let mut escapes = match words[..] {
+        ["runc", "version", version, ..] => escapes_of_runc_release(version),
+        ["crun", "version", version, ..] => escapes_of_crun_release(version),
+        _ => Vec::new(),
     };
-    let mut escapes = escapes_of_runc_release(version);
     if !escapes.is_empty() {
         // Distributions correct an old release, and keep its number.
         let changelog = changelog(program).unwrap_or_default();
@@ -45,6 +61,16 @@ pub fn escapes_of_runc_release(version: &str) -> Vec<&'static str> {
         escapes.extend(["CVE-2025-31133", "CVE-2025-52565", "CVE-2025-52881"]);
     }
     escapes
+}
+
+fn escapes_of_crun_release(version: &str) -> Vec<&'static str> {
+    let numbers = Vec::from_iter(
+        version
+            .split('.')
+            .map_while(|part| part.parse::<u32>().ok()),
+    );
+    let is_old = !numbers.is_empty() && numbers[..] < [1, 28][..];
+    Vec::from_iter(is_old.then_some("CVE-2026-47766"))
 }
 
 /// Returns the changelog of the package that has installed this program.

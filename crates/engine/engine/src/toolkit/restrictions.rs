@@ -42,7 +42,7 @@ impl Restrictions {
             capabilities,
             masked_paths,
             readonly_paths,
-            apparmor: apparmor::prepare(host, &defaults.seccomp)?,
+            apparmor: apparmor::prepare(host, defaults)?,
         })
     }
 

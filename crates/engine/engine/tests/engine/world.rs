@@ -74,6 +74,7 @@ impl World {
             runtimes: BTreeMap::from([("runc".to_owned(), "runc".to_owned())]),
             default_runtime: "runc".to_owned(),
             prefers_crun: false,
+            refuses_escapes: false,
             crun_under_systemd: false,
             conmon: "/usr/bin/conmon".into(),
             labels: Vec::new(),

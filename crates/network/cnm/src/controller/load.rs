@@ -48,6 +48,7 @@ pub(super) fn load_state(
             kernel_esp: false,
             docker_esp: config.docker_esp,
             default_binding: config.default_binding,
+            ingress_binding: config.ingress_binding,
             port_relay: config.port_relay.is_some(),
         },
         zone: config.zone().to_owned(),

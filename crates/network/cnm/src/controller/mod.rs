@@ -2,6 +2,7 @@
 
 mod attach;
 mod borrowed;
+mod closed_ports;
 mod connect;
 mod control_plane;
 mod create_network;

@@ -14,6 +14,7 @@ use super::sandbox::amend;
 use super::transition::{TransitionScope, transition};
 use crate::context::Context;
 use crate::model::{Mode, RoutedFlows, Sandbox, SandboxSpec};
+use crate::sandbox::resolver::{tell_resolvers, update_resolver};
 use crate::state::State;
 use crate::store::{SANDBOXES, warn_if_delayed};
 
@@ -48,6 +49,8 @@ impl Controller {
             }
         })
         .await?;
+        update_resolver(context, &before.spec.container_id);
+        tell_resolvers(context).await;
         if drops_marks && let Some(ns) = before.ns() {
             let reset = move || stop_marking(&before.spec);
             context.run_in(&ns, reset).await??;

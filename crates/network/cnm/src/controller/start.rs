@@ -26,6 +26,7 @@ use crate::network::held_subnets::check_not_held;
 use crate::plugin::{self, Plugins};
 use crate::ports::Ports;
 use crate::resolver_client::ResolverClient;
+use crate::sandbox::input_gate::{follow_input_rules, update_gate};
 use crate::sandbox::relay_filter::follow_forward_filters;
 use crate::sandbox::resolver::{follow_host_resolv_conf, update_resolver};
 use crate::state::Drivers;
@@ -82,6 +83,11 @@ impl Controller {
         if !is_plugin && !context.config.is_follower {
             boxed::spawn(follow_self_managed(Arc::downgrade(&context)));
             boxed::spawn(follow_forward_filters(Arc::downgrade(&context)));
+        }
+        // A follower needs the gate too, because it restores the published ports after a reload of the firewall.
+        if !is_plugin && context.config.firewall.host_policy {
+            update_gate(&context).await?;
+            boxed::spawn(follow_input_rules(Arc::downgrade(&context)));
         }
         boxed::spawn(follow_filters(
             Arc::downgrade(&context),

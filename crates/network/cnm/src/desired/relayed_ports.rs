@@ -24,7 +24,7 @@ pub(crate) fn relayed_ports(
     sandbox
         .mappings
         .iter()
-        .flat_map(|mapping| relayed(mapping, &paths))
+        .flat_map(|mapping| relayed(mapping, &paths, state.host.firewall.ipv4))
         .collect()
 }
 
@@ -42,6 +42,9 @@ fn service_ports(
         to: (outside.addr(), port).into(),
         ingress_sandbox: Some(netns.clone()),
         is_filtered: false,
+        has_source_nat: false,
+        must_pass_ipv4_input_rules: false,
+        must_pass_ipv4_forward_rules: false,
     };
     Some(
         state
@@ -53,7 +56,7 @@ fn service_ports(
     )
 }
 
-fn relayed(mapping: &Mapping, paths: &PublishPaths) -> Vec<RelayedPort> {
+fn relayed(mapping: &Mapping, paths: &PublishPaths, has_ipv4_nat: bool) -> Vec<RelayedPort> {
     let path = PublishPath::of(mapping, paths).filter(|path| path.relayed);
     let (Some(path), Some((first, last))) = (path, mapping.host_ports()) else {
         return Vec::new();
@@ -64,6 +67,9 @@ fn relayed(mapping: &Mapping, paths: &PublishPaths) -> Vec<RelayedPort> {
         to: (path.container, mapping.target + (host_port - first)).into(),
         ingress_sandbox: None,
         is_filtered: false,
+        has_source_nat: has_ipv4_nat && mapping.host_ip.is_ipv6() && path.container.is_ipv4(),
+        must_pass_ipv4_input_rules: false,
+        must_pass_ipv4_forward_rules: false,
     };
     (first..=last).map(port).collect()
 }

@@ -44,6 +44,9 @@ impl RoutedFlows {
     }
 }
 
+/// With the value `host`, a self-managed container's lookups are made from the host.
+const DNS_LABEL: &str = "pontoon.dns";
+
 /// A container's settings for its sandbox.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SandboxSpec {
@@ -91,6 +94,9 @@ pub struct SandboxSpec {
     /// The present labels of its service, if it is a task.
     #[serde(default)]
     pub service_labels: Labels,
+    /// The services of its Compose project on its networks, whether they run or not.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub project_services: BTreeSet<String>,
     /// For the ingress sandbox: whether the port relay leads IPv6 clients to it, if the ingress network has only IPv4.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_ipv6_clients: bool,
@@ -120,6 +126,24 @@ impl SandboxSpec {
     pub(crate) fn project(&self) -> Option<String> {
         let project = policy::stack(&self.labels);
         (self.role.is_own() && !project.is_empty()).then(|| project.to_owned())
+    }
+
+    /// Returns the names that belong to its stack or Compose project, also while nothing runs under them.
+    pub(crate) fn project_names(&self) -> BTreeSet<String> {
+        let of_stack = self.service_labels.get(policy::STACK_NAMES);
+        let of_stack = of_stack.into_iter().flat_map(|names| names.split(','));
+        let mut names = self.project_services.clone();
+        names.extend(of_stack.map(str::to_owned));
+        names
+    }
+
+    /// Whether its lookups have to obey its own routes and firewall.
+    pub(crate) fn lookups_obey_own_routes(&self) -> bool {
+        let choice = self
+            .service_labels
+            .get(DNS_LABEL)
+            .or(self.labels.get(DNS_LABEL));
+        self.is_self_managed && choice.is_none_or(|choice| choice != "host")
     }
 
     pub(crate) fn has_policy(&self) -> bool {

@@ -3,6 +3,7 @@
 pub(crate) mod announce;
 pub(crate) mod endpoint;
 pub(crate) mod files;
+pub(crate) mod input_gate;
 pub(crate) mod inspect;
 pub(crate) mod legacy_links;
 pub(crate) mod ports;

@@ -2,6 +2,7 @@
 
 use engine_types::{Error, Result};
 
+use super::input_gate::update_gate;
 use super::relay_filter::filter_and_serve;
 use crate::context::Context;
 use crate::desired::relayed_ports;
@@ -14,6 +15,9 @@ pub(crate) async fn publish(
     sandbox: &Sandbox,
     current: &[Mapping],
 ) -> Result<Vec<Mapping>> {
+    if !sandbox.spec.ports.is_empty() {
+        update_gate(context).await?;
+    }
     let (endpoint, paths, firewall, ports) = {
         let state = context.state();
         let gateway = state.gateway_of(sandbox, false);

@@ -1,5 +1,4 @@
-//! Decides when relayed IPv6 clients are led through the host's forward rules, and warns about rules that treat them differently from
-//! IPv4 clients.
+//! Decides when relayed IPv6 clients are led through the host's forward rules, and when its IPv4 rules judge them instead.
 //!
 //! The way through those rules needs IPv6 forwarding. So it is set up only after the host has had a forward rule for IPv6.
 
@@ -8,8 +7,9 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use engine_types::{Error, Result};
-use netstate::{ConntrackLookup, ForwardFilters, Ns, RELAY_PROBES};
+use netstate::{ConntrackLookup, HostFilters, Ns, RELAY_PROBES};
 
+use super::input_gate::{bridge_rows, can_probe};
 use crate::context::Context;
 use crate::desired::{Rows, difference};
 use crate::ports::has_ipv6;
@@ -31,11 +31,26 @@ pub(super) async fn filter_and_serve(
     served: &BTreeMap<String, BTreeSet<RelayedPort>>,
 ) -> Result<()> {
     let filtered = update_filter(context, served).await;
+    let seen = context.relay_filter.lock().seen.clone();
+    let (input, forward) = needs_ipv4_rules(context, &seen);
     let ports = served.values().flatten().map(|port| RelayedPort {
         is_filtered: filtered.contains(port),
+        must_pass_ipv4_input_rules: input && is_judged_as_ipv4(port),
+        must_pass_ipv4_forward_rules: forward && is_judged_as_ipv4(port),
         ..port.clone()
     });
     relay.serve(ports.collect()).await
+}
+
+/// Whether the IPv4 input rules, and the forward rules, have to judge IPv6 clients.
+fn needs_ipv4_rules(context: &Context, seen: &HostFilters) -> (bool, bool) {
+    let firewall = &context.config.firewall;
+    let input = seen.input.lacks_ipv6_rules() && firewall.host_policy && can_probe(context);
+    (input, firewall.ipv4 && !seen.lacking_ipv6.is_empty())
+}
+
+fn is_judged_as_ipv4(port: &RelayedPort) -> bool {
+    is_open_to_ipv6(port) && port.to.is_ipv4()
 }
 
 /// Returns the ports whose clients are led through the forward rules.
@@ -44,14 +59,14 @@ async fn update_filter<'a>(
     served: &'a BTreeMap<String, BTreeSet<RelayedPort>>,
 ) -> BTreeSet<&'a RelayedPort> {
     let ports = Vec::from_iter(served.values().flatten().filter(|p| is_open_to_ipv6(p)));
-    let mut seen = ForwardFilters::default();
+    let mut seen = HostFilters::default();
     if !ports.is_empty() {
         // Rules that cannot be read may drop anything.
-        let unknown = ForwardFilters {
+        let unknown = HostFilters {
             filters_ipv6: true,
-            ..ForwardFilters::default()
+            ..HostFilters::default()
         };
-        seen = context.kernel.forward_filters().await.unwrap_or(unknown);
+        seen = context.kernel.host_filters().await.unwrap_or(unknown);
     }
     let mut warnings = Vec::new();
     let mut errors = Vec::new();
@@ -62,10 +77,16 @@ async fn update_filter<'a>(
         && (has_had_ipv6_rules || !seen.lacking_ipv6.is_empty())
         && context.run_in(&Ns::Host, has_ipv6).await.unwrap_or(true)
     {
+        let outcome = if can_probe(context) {
+            "count as strangers from 240.6.0.0/16 for"
+        } else if context.config.firewall.ipv4 {
+            "are refused, because this host cannot let them pass"
+        } else {
+            "reach published ports past"
+        };
         warnings.extend(seen.lacking_ipv6.iter().map(|place| {
             format!(
-                "{PREFIX} reach published ports that the firewall's {place} may close only for IPv4. \
-                 Add the same rules for IPv6, or publish containers' ports on 0.0.0.0 and run pontoon swarm ipv6-clients off."
+                "{PREFIX} {outcome} the IPv4 rules of the firewall's {place}. To decide by their own addresses, add the same rules for IPv6."
             )
         }));
         if has_had_ipv6_rules {
@@ -84,6 +105,19 @@ async fn update_filter<'a>(
                  To let them in, accept ip6 daddr {RELAY_PROBES} there."
             )
         }));
+    }
+    let (input, forward) = needs_ipv4_rules(context, &seen);
+    if input {
+        warnings.push(format!(
+            "{PREFIX} count as strangers from 240.6.0.0/16 for the firewall's IPv4 input rules. To decide by their own addresses, add the same rules for IPv6."
+        ));
+    }
+    if (input || forward) && can_probe(context) {
+        let judged = Vec::from_iter(ports.iter().copied().filter(|port| is_judged_as_ipv4(port)));
+        let rows = bridge_rows(context, |driver, host| {
+            driver.stranger_probe_rows(&judged, host)
+        });
+        wanted.insert("relay-probes".into(), rows);
     }
     let mut applied = std::mem::take(&mut context.relay_filter.lock().rows);
     for (owner, rows) in difference(applied.clone(), wanted) {
@@ -177,7 +211,7 @@ pub(crate) async fn follow_forward_filters(context: Weak<Context>) {
             continue;
         };
         if served.values().flatten().any(is_open_to_ipv6)
-            && let Ok(present) = context.kernel.forward_filters().await
+            && let Ok(present) = context.kernel.host_filters().await
         {
             let is_due = {
                 let filter = context.relay_filter.lock();

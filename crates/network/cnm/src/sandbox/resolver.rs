@@ -12,7 +12,7 @@ use policy::{Peer, Rules};
 use super::files::resolv_conf;
 use crate::context::Context;
 use crate::model::{Role, Sandbox, Scope};
-use crate::resolv_conf::{RESOLVER, ResolvConf};
+use crate::resolv_conf::{Nameserver, RESOLVER, ResolvConf};
 use crate::resolvers::{Names, Resolved, Resolver, Served};
 use crate::state::{State, parse_links, party};
 use crate::watching::totals;
@@ -163,14 +163,15 @@ fn names(state: &State) -> Names {
 /// Updates all resolvers when the host's `resolv.conf` changes: a laptop joins another network, for example, or a VPN starts.
 /// Ends when the context is dropped.
 pub(crate) async fn follow_host_resolv_conf(context: Weak<Context>) {
-    let mut known = ResolvConf::of_host();
+    let read = || (ResolvConf::of_host(), ResolvConf::behind_stub());
+    let mut known = read();
     loop {
         tokio::time::sleep(HOST_FILE_INTERVAL).await;
         let Some(context) = context.upgrade() else {
             return;
         };
-        let conf = ResolvConf::of_host();
-        if conf.is_ok() && conf != known {
+        let conf = read();
+        if conf.0.is_ok() && conf != known {
             tracing::info!("the host's resolv.conf has changed");
             known = conf;
             let containers: Vec<_> = context.state().resolvers.keys().cloned().collect();
@@ -228,11 +229,31 @@ fn settings(context: &Context, state: &State, sandbox: &Sandbox) -> Option<Resol
             && !is_on_bridge(state, server)
             && !allows_queries(rules, server)
     };
-    let upstreams = upstreams.map(|server| Upstream {
+    let obeys_own_routes = conf.from_host && sandbox.spec.lookups_obey_own_routes();
+    // A policy would drop the queries that the container could not send itself.
+    let is_asked_inside = |server: &Nameserver| {
+        obeys_own_routes
+            && !sandbox.spec.has_policy()
+            && server.ip.is_ipv4()
+            && !server.ip.is_loopback()
+    };
+    let from_host =
+        |server: &Nameserver| (conf.from_host && !is_asked_inside(server)) || needs_host(server.ip);
+    let mut servers = Vec::from_iter(upstreams.cloned());
+    if obeys_own_routes && !servers.is_empty() {
+        // Through a VPN, the container can only reach the servers behind systemd-resolved.
+        let mut behind = ResolvConf::behind_stub().map_or_default(|(conf, _)| conf.nameservers);
+        behind.retain(|server| is_asked_inside(server) && !servers.contains(server));
+        servers.extend(behind);
+    }
+    let upstreams = servers.iter().map(|server| Upstream {
         addr: SocketAddr::new(server.ip, DNS),
         interface: server.interface,
-        from_host: conf.from_host || needs_host(server.ip),
+        from_host: from_host(server),
     });
+    let default_route_source = [false, true]
+        .into_iter()
+        .find_map(|v6| Some(state.gateway_of(sandbox, v6)?.0.address(v6)?.addr()));
     let dockers = Upstream {
         addr: (RESOLVER, DNS).into(),
         interface: None,
@@ -250,7 +271,9 @@ fn settings(context: &Context, state: &State, sandbox: &Sandbox) -> Option<Resol
             Role::Borrowed { .. } => vec![dockers],
             Role::Anchor | Role::Host | Role::HostSide => Vec::new(),
         },
+        default_route_source: default_route_source.filter(|_| obeys_own_routes),
         project: sandbox.spec.project(),
+        project_names: sandbox.spec.project_names(),
         timeout: conf.timeout,
         ndots_set: conf.ndots_set && role.is_own(),
         endpoints: sandbox

@@ -43,6 +43,10 @@ impl IngressPorts {
         added
     }
 
+    pub fn all(&self) -> impl Iterator<Item = &PortRange> {
+        self.0.keys()
+    }
+
     /// Lists the TCP ports, those of long ranges last.
     pub fn tcp(&self) -> impl Iterator<Item = u16> {
         let mut ranges = Vec::from_iter(self.0.keys().filter(|(protocol, ..)| protocol == "tcp"));

@@ -145,6 +145,8 @@ impl State {
         });
         let mut ranges: Vec<IngressPort> = Vec::new();
         for (mut port, tasks) in ports.into_values() {
+            let default = Some(self.host.ingress_binding).filter(|ip| !ip.is_unspecified());
+            port.bind = port.bind.or(default.map(ipnet::IpNet::from));
             port.sticky = tasks.balance.sticky;
             port.backends = tasks.preferred();
             port.proxied

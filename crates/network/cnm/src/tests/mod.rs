@@ -62,7 +62,7 @@ pub struct FakeKernel {
 
 #[async_trait]
 impl KernelNetwork for FakeKernel {
-    async fn forward_filters(&self) -> Result<netstate::ForwardFilters, netstate::Error> {
+    async fn host_filters(&self) -> Result<netstate::HostFilters, netstate::Error> {
         Ok(Default::default())
     }
 
@@ -282,6 +282,14 @@ impl Driver for Noted {
 }
 
 impl PublishesPorts for Noted {
+    fn input_gate_rows(&self, _: &Host, _: bool, _: bool) -> Vec<Row> {
+        Vec::new()
+    }
+
+    fn stranger_probe_rows(&self, _: &[&crate::RelayedPort], _: &Host) -> Vec<Row> {
+        Vec::new()
+    }
+
     fn relay_filter_rows(&self, _: &Network, _: &[&crate::RelayedPort], _: &Host) -> Vec<Row> {
         Vec::new()
     }

@@ -145,6 +145,14 @@ impl PublishesPorts for Bridge {
         firewall::local_tasks::rows(protocol, port, tasks, total)
     }
 
+    fn input_gate_rows(&self, host: &Host, v6: bool, has_ebpf: bool) -> Vec<Row> {
+        firewall::host_input_rules::rows(host, v6, has_ebpf)
+    }
+
+    fn stranger_probe_rows(&self, forwarded: &[&RelayedPort], host: &Host) -> Vec<Row> {
+        firewall::stranger_probes::rows(forwarded, host)
+    }
+
     fn relay_filter_rows(
         &self,
         network: &Network,

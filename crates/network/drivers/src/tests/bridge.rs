@@ -171,7 +171,6 @@ fn host_input_rules_filter_published_ports() {
     net.pools = vec![pool("10.0.0.0/24", "10.0.0.1", None)];
     let host = Host {
         firewall: Firewall {
-            host_policy: true,
             direct: true,
             accept_mark: Some((1, 0xff)),
             forward: false,
@@ -179,7 +178,10 @@ fn host_input_rules_filter_published_ports() {
         },
         ..host()
     };
-    let rows = Bridge.network_rows(&net, &host);
+    let mut rows = Bridge.network_rows(&net, &host);
+    rows.extend(Bridge.input_gate_rows(&host, false, true));
+    rows.sort();
+    rows.dedup();
     let (with, without) = (show(&rows), show(&Bridge.network_rows(&net, &self::host())));
     let new: Vec<_> = with.lines().filter(|l| !without.contains(l)).collect();
     insta::assert_snapshot!(new.join("\n"));

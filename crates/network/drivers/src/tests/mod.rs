@@ -81,6 +81,7 @@ fn host() -> Host {
         unsupported: netstate::nft::Unsupported::default(),
         port_relay: false,
         default_binding: ip("0.0.0.0"),
+        ingress_binding: ip("0.0.0.0"),
     }
 }
 

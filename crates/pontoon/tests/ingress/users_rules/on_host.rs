@@ -204,14 +204,14 @@ fn rules_for_only_ipv4_are_reported_and_the_host_keeps_its_router() {
         server
             .sh("docker info")
             .stderr
-            .contains("chain DOCKER-USER may close only for IPv4")
+            .contains("IPv4 rules of the firewall's chain DOCKER-USER")
     };
     assert!(!warns());
 
     server.ok("iptables -I DOCKER-USER -i eth0 -j DROP");
     eventually_eq(30, true, warns);
     let doctor = server.sh(&format!("{} doctor", binary().display())).stdout;
-    assert!(doctor.contains("may close only for IPv4"), "{doctor}");
+    assert!(doctor.contains("count as strangers"), "{doctor}");
     assert_eq!(forwards(), "0");
 
     server.ok("iptables -F DOCKER-USER && ip6tables -I DOCKER-USER -s fd99::3 -j DROP");
@@ -241,6 +241,33 @@ fn rules_for_only_ipv4_are_reported_and_the_host_keeps_its_router() {
         reach(&site.friend, None, &["TCP=fd98::3:80".into()]),
         ["closed"]
     );
+    site.lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn ipv4_rules_judge_ipv6_clients_where_the_firewall_has_none_for_them() {
+    if skip_on_docker("Docker's proxy is past the forward hook") {
+        return;
+    }
+    let site = Site::new();
+    let server = &site.server;
+    let targets = ["TCP=fd99::1:8080", "UDP=fd99::1:8080", "TCP=fd99::1:8081"].map(String::from);
+    let closed_ports = || {
+        let answers = reach(&site.stranger, None, &targets);
+        answers.iter().filter(|answer| *answer == "closed").count()
+    };
+    eventually_eq(60, 0, closed_ports);
+    for answer in reach(&site.stranger, None, &targets) {
+        assert!(answer.contains("240.6."), "{answer}");
+    }
+    for chain in ["DOCKER-USER", "INPUT"] {
+        let new = format!("{chain} -i eth0 -m conntrack --ctstate NEW");
+        server.ok(&format!("iptables -A {new} ! -s 198.18.0.0/15 -j DROP"));
+        eventually_eq(60, 3, closed_ports);
+        server.ok(&format!("iptables -I {new} -s 240.6.0.0/16 -j RETURN"));
+        eventually_eq(60, 0, closed_ports);
+        server.ok(&format!("iptables -F {chain}"));
+    }
     site.lab.assert_clean();
 }
 
@@ -402,7 +429,7 @@ fn rules_that_treat_the_families_differently_are_reported() {
             "nft 'table inet own {{ {chain} ip daddr 172.16.0.0/12 drop; ip6 daddr fd00::/7 drop; \
              ip6 daddr {{ fd01::1, fd02::1 }} drop; meta nfproto ipv6 ct state invalid drop; }}; }}'"
         ),
-        &["table own may close only for IPv4"],
+        &["IPv4 rules of the firewall's table own"],
     );
     after(
         "nft add rule inet own forward ip6 daddr 100::6:0:0/96 drop",
@@ -421,7 +448,7 @@ fn rules_that_treat_the_families_differently_are_reported() {
     );
     after(
         "iptables-legacy -A FORWARD -i eth0 -j DROP",
-        &["chain FORWARD may close only for IPv4"],
+        &["IPv4 rules of the firewall's chain FORWARD"],
     );
     after("ip6tables -A FORWARD -i eth0 -j DROP", &[]);
     lab.assert_clean();

@@ -10,7 +10,7 @@ use engine_types::Result;
 use netstate::NetState;
 use peer_gossip::PeerGossip;
 use stand_in::StandIn;
-use swarm::anywhere::{Directory, MAX_PUBLIC, Phase, Report};
+use swarm::anywhere::{Directory, MAX_PUBLIC, Phase, Report, Switch};
 use swarm::ca::Identity;
 use tokio::net::TcpSocket;
 use tokio::sync::{Mutex, Notify};
@@ -230,14 +230,20 @@ impl Anywhere {
         report.problem = self.reach.problem();
         report.is_starting = !self.reach.has_worked();
         report.boot = Report::own_boot();
-        if identity.is_manager() && self.reach.has_worked() && tunnel::is_private(report.advertise)
-        {
+        let is_running = !self.state.lock().await.directory.switch.is_off();
+        if identity.is_manager() && is_running && tunnel::is_private(report.advertise) {
             report.public =
                 tunnel::public_addresses(&self.tunnel.excluded_interfaces).unwrap_or_default();
             // A host may have hundreds, and the label is short.
             report.public.truncate(MAX_PUBLIC);
         }
         report
+    }
+
+    /// Returns the switch that this node keeps on, although the managers have it off.
+    pub(crate) async fn kept_switch(&self) -> Option<Switch> {
+        let directory = &self.state.lock().await.directory;
+        directory.is_kept_on.then_some(directory.switch)
     }
 
     /// Notes the leader's word on whether this host is the node. While no manager answers, it counts as the node unless it was refused.
@@ -298,8 +304,12 @@ impl Anywhere {
         let applied = boxed::spawn(async move {
             let mut state = self.state.lock().await;
             if state.host.is_some() && state.directory != directory {
+                let was_kept_on = state.directory.is_kept_on;
                 state.set_directory(directory);
                 self.apply(&mut state).await;
+                if was_kept_on != state.directory.is_kept_on {
+                    self.reach.changed.notify_one();
+                }
             }
         });
         let _ = applied.await;
@@ -347,12 +357,11 @@ impl Anywhere {
     }
 
     /// Waits until the tunnel works, if the swarm has one, or until it is clear why it does not.
-    pub(crate) async fn lasting_problem(&self) -> Option<String> {
+    pub(crate) async fn wait_while_in_doubt(&self) {
         while self.reach.is_in_doubt() && self.reach.problem().is_none() {
             tokio::time::sleep(RETRY_AFTER / 10).await;
             let _ = self.configure_tunnel(&*self.state.lock().await).await;
         }
-        self.reach.problem()
     }
 
     /// Has the tunnel look for the best path to these nodes for a while, even without traffic.

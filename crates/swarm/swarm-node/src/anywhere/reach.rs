@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use engine_types::Result;
 use parking_lot::Mutex;
-use swarm::anywhere::{Directory, Phase};
+use swarm::anywhere::{Directory, Phase, encryption};
 use tokio::sync::Notify;
 use tunnel::Status;
 
@@ -61,7 +61,8 @@ impl Reach {
             since,
             problem: (since.elapsed() >= REPORT_AFTER).then_some(cause),
         });
-        let has_worked = !directory.switch.is_off() && (trouble.is_none() || self.has_worked());
+        let has_worked =
+            directory.switch.phase == Phase::On && (trouble.is_none() || self.has_worked());
         drop(trouble);
         self.is_joining.fetch_and(!has_worked, Ordering::Relaxed);
         let had_worked = self.has_worked.swap(has_worked, Ordering::Relaxed);
@@ -86,10 +87,7 @@ fn cause(directory: &Directory, managers: &[Ipv4Addr], tunnel: &Result<Status>) 
         return None;
     }
     if directory.is_kept_on {
-        return Some(format!(
-            "the tunnel stays on, although the managers have it off, as after the restore of an older backup. Run `pontoon swarm anywhere on --port {} --tcp-port {}` on a manager",
-            switch.port, switch.tcp_port
-        ));
+        return Some("the tunnel stays on, although the managers have it off, as after the restore of an older backup. They switch it on again, and `pontoon swarm anywhere on` says what keeps them from that".into());
     }
     let peers = match tunnel {
         Ok(status) => &status.peers,
@@ -104,5 +102,5 @@ fn cause(directory: &Directory, managers: &[Ipv4Addr], tunnel: &Result<Status>) 
         && !peers
             .iter()
             .any(|peer| peer.endpoint.is_some() && managers.contains(&peer.address));
-    is_cut_off.then(|| format!("the tunnel reaches no manager. Open {}/udp or {}/tcp to the managers, also in the provider's firewall", switch.port, switch.tcp_port))
+    is_cut_off.then(|| format!("the tunnel reaches no manager. Open {}/udp or {}/tcp to the managers, also in the provider's firewall. {}", switch.port, switch.tcp_port, encryption::OPT_OUT))
 }

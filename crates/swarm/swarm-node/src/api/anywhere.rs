@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use engine_types::{Error, Result};
 use raft_store::State;
 use serde::{Deserialize, Serialize};
-use swarm::anywhere::{Directory, Member, Phase, Report, Switch, check_members};
+use swarm::anywhere::{Directory, Member, Phase, Report, Switch, check_members, encryption};
 use swarm_wire::pb;
 use tokio::time::sleep;
 use tracing::info;
@@ -75,6 +75,13 @@ impl Cluster {
             self.check_ports(&state, goal)?;
             // The leader checks too, unless it is one of these nodes.
             check_members(&state).map_err(Error::conflict)?;
+        } else if encryption::is_on(&state)
+            && let Some(public) = encryption::public_address(&state)
+        {
+            return Err(Error::conflict(format!(
+                "overlay traffic would cross the public address {public} unencrypted. {}",
+                encryption::OPT_OUT
+            )));
         } else if start.is_off() {
             // Only a node that is in the tunnel reports a problem.
             if let Some(node) = state
@@ -216,7 +223,9 @@ impl Cluster {
                 stored if stored == goal => return Ok(None),
                 stored => return Err(overtaken(stored)),
             }
-            let up = node_names(&state, |state| state != pb::node_status::State::Down);
+            let mut up = node_names(&state, |state| state != pb::node_status::State::Down);
+            // A node that waits for encryption has no traffic that the switch could cut off.
+            up.retain(|id, _| !encryption::is_waiting(&state.nodes[id]));
             let mut late = BTreeMap::new();
             for (id, name) in &up {
                 if let Some(problem) = problem(answers.get(id), step, goal, &up) {

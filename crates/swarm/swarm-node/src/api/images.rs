@@ -57,6 +57,12 @@ impl Cluster {
         sent.map_err(|_| Error::unavailable(format!("timed out sending image {reference}")))?
     }
 
+    /// Whether a node runs images of this architecture.
+    pub fn node_runs(&self, node_id: &str, architecture: &str) -> Result<bool> {
+        let node = self.manager()?.view().nodes.get(node_id).cloned();
+        Ok(node.is_none_or(|node| runs(&node, architecture)))
+    }
+
     async fn send_and_tag(&self, node_id: &str, name: &str) -> Result<()> {
         let member = self.node.member().ok_or_else(errors::not_in_swarm)?;
         let reference = Reference::split(name);
@@ -70,8 +76,7 @@ impl Cluster {
         {
             return Ok(());
         }
-        let node = self.manager()?.view().nodes.get(node_id).cloned();
-        if node.is_some_and(|node| !runs(&node, &image.architecture)) {
+        if !self.node_runs(node_id, &image.architecture)? {
             return Err(Error::invalid(format!(
                 "image {name} is for {}, which node {node_id} does not run",
                 image.architecture
@@ -109,6 +114,15 @@ impl Cluster {
             }
             None => Ok(()),
         }
+    }
+
+    /// Gets an image that a node is known to have, and gives it this name here.
+    pub async fn fetch_image_from(&self, node_id: &str, id: &str, name: &str) -> Result<()> {
+        let holders = &self.node.image_holders;
+        holders.lock().insert(id.to_owned(), node_id.to_owned());
+        let fetched = self.fetch_image(id, Some(name)).await;
+        holders.lock().remove(id);
+        fetched
     }
 
     /// Lists by each manager's name the services whose pinned images it lacks. It leaves out managers that do not answer.
@@ -174,7 +188,8 @@ impl Workers for Weak<LocalNode> {
             .tasks
             .values()
             .filter(|task| Pin::of(task.spec.as_ref()).is_some_and(|pin| pin.id == id));
-        let likely = BTreeSet::from_iter(tasks.map(|task| &task.node_id));
+        let holder = cluster.node.image_holders.lock().get(id).cloned();
+        let likely = BTreeSet::from_iter(tasks.map(|task| &task.node_id).chain(&holder));
         let mut nodes = Vec::from_iter(
             view.nodes
                 .values()

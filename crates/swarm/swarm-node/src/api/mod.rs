@@ -1,6 +1,7 @@
 //! The commands that a manager answers from the swarm's store: `docker swarm`, `node`, `service`, `secret` and `config`.
 
 mod anywhere;
+mod encryption;
 mod engines;
 mod forward;
 mod homes;
@@ -26,6 +27,7 @@ mod tasks;
 mod traffic;
 
 pub use self::anywhere::{SetAnywhere, Switched};
+pub(crate) use self::encryption::switch_on_when_needed;
 pub use self::paths::{ListedPath, PathListing};
 pub use self::services::AuthFrom;
 pub use self::swarm::Rotate;

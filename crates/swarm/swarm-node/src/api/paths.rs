@@ -152,11 +152,13 @@ impl Cluster {
             id,
             name: rustix::system::uname().nodename().to_string_lossy().into(),
             switch: found.switch,
-            warning: member.as_deref().and_then(crate::membership::closed_port),
+            warning: member
+                .as_ref()
+                .and_then(|member| member.closed_port_warning()),
             address: found.address.map_or_default(|own| own.to_string()),
             error: found
                 .error
-                .or_else(|| self.node.anywhere.reach.problem())
+                .or_else(|| member.as_ref()?.tunnel_problem())
                 .unwrap_or_default(),
             paths,
         })

@@ -73,6 +73,7 @@ impl Cluster {
         }
         let mut more = Vec::from_iter(self.pin_image(&mut spec, None, true).await?);
         more.extend(self.look_for_volumes(&spec).await?);
+        more.extend(self.closed_port_warnings(&spec).await);
         add_warnings(&mut warnings, more);
         let made = self
             .control()?
@@ -115,6 +116,7 @@ impl Cluster {
                     .await?,
             );
             more.extend(self.look_for_volumes(&spec).await?);
+            more.extend(self.closed_port_warnings(&spec).await);
             add_warnings(&mut warnings, more);
         }
         self.control()?
@@ -130,6 +132,24 @@ impl Cluster {
             .remove_service(&service.id)
             .await
             .map_err(errors::from_status)
+    }
+
+    async fn closed_port_warnings(&self, spec: &pb::ServiceSpec) -> Vec<String> {
+        let ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+        let publish = |port: &pb::PortConfig| {
+            let number = u16::try_from(port.published_port)
+                .ok()
+                .filter(|number| *number > 0)?;
+            Some(cnm::model::Publish {
+                protocol: port.protocol().as_str_name().to_lowercase(),
+                target: number,
+                count: 1,
+                host_ip: String::new(),
+                host: Some((number, number)),
+            })
+        };
+        let ports = cnm::ports::merge_ports(ports.filter_map(publish).collect());
+        self.node.networks.closed_port_warnings(&ports, true).await
     }
 
     /// Checks the spec and replaces the names of networks by ids. Only swarm networks are allowed.

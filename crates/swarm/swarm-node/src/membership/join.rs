@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use engine_types::{Error, Result, swarm as api};
-use swarm::anywhere::Report;
+use swarm::anywhere::{Report, encryption};
 use swarm::ca::Identity;
 use swarm::manager::Manager;
 use swarm_wire::pb;
+use tokio::time::timeout;
 use tracing::info;
 
 use super::start::{JOIN_TIMEOUT, NewMember};
@@ -70,7 +71,7 @@ impl Cluster {
             let _ = done.send(result);
         });
         self.node.set_membership(Membership::Pending(attempt));
-        match tokio::time::timeout(JOIN_TIMEOUT, outcome).await {
+        match timeout(JOIN_TIMEOUT, outcome).await {
             Ok(Ok(Ok(()))) => self.wait_for_tunnel().await,
             Ok(Ok(Err(e))) => {
                 // The client receives the error, so `docker info` need not show it.
@@ -82,21 +83,23 @@ impl Cluster {
         }
     }
 
-    /// Waits until the scheduler knows that this node's tunnel works, if the swarm has one.
+    /// Waits until the scheduler knows that this node's tunnel works, if the swarm has or needs one.
     async fn wait_for_tunnel(&self) -> Result<()> {
-        if let Ok(Some(problem)) =
-            tokio::time::timeout(JOIN_TIMEOUT, self.node.anywhere.lasting_problem()).await
-        {
+        let Some(member) = self.node.member() else {
+            return Ok(());
+        };
+        let mut status = member.agent.status();
+        let switched_on = status.wait_for(|status| !status.node.iter().any(encryption::is_waiting));
+        let _ = timeout(JOIN_TIMEOUT, switched_on).await;
+        let _ = timeout(JOIN_TIMEOUT, self.node.anywhere.wait_while_in_doubt()).await;
+        if let Some(problem) = member.tunnel_problem() {
             return Err(Error::unavailable(format!(
                 "this node has joined the swarm, but {problem}"
             )));
         }
-        if let Some(member) = self.node.member() {
-            let mut status = member.agent.status();
-            let reported = status
-                .wait_for(|status| status.node.as_ref().and_then(Report::problem_of).is_none());
-            let _ = tokio::time::timeout(JOIN_TIMEOUT, reported).await;
-        }
+        let reported =
+            status.wait_for(|status| status.node.as_ref().and_then(Report::problem_of).is_none());
+        let _ = timeout(JOIN_TIMEOUT, reported).await;
         Ok(())
     }
 

@@ -12,5 +12,3 @@ mod start;
 mod status;
 mod validate;
 mod warnings;
-
-pub(crate) use warnings::closed_port;

@@ -18,6 +18,7 @@ use super::moved::{follow_address, note_interface, on_same_interfaces};
 use super::role::Role;
 use crate::addresses::{self, Addresses};
 use crate::anywhere::{Anywhere, forward_manager_port};
+use crate::api::switch_on_when_needed;
 use crate::config::Config;
 use crate::control_plane::{SwarmControlPlane, reclaim_addresses};
 use crate::encryption::encrypt_tunnels;
@@ -256,6 +257,7 @@ impl LocalNode {
             addresses.listen,
             move || own.get().is_some(),
         )));
+        background.spawn(boxed::future(switch_on_when_needed(Arc::downgrade(self))));
         background.spawn(boxed::future(report_away_nodes(
             manager.clone(),
             context.clone(),

@@ -5,22 +5,20 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use raft_store::State;
-use swarm::anywhere::Report;
+use swarm::anywhere::{Phase, Report, Switch, encryption};
 
-use crate::node::Member;
-
-/// The most nodes whose tunnels get a warning.
-const MAX_NAMED: usize = 10;
+use crate::node::{MAX_NAMED, Member};
 
 pub fn warnings(member: &Member) -> Vec<String> {
     let mut warnings = Vec::from_iter(
         missing_address(member)
             .or_else(|| nat(member))
-            .or_else(|| closed_port(member)),
+            .or_else(|| member.closed_port_warning()),
     );
     if let Some(manager) = member.manager.get() {
         let view = manager.view();
         warnings.extend(overlaps(member, &view));
+        warnings.extend(unencrypted(&view));
         let cut_off = view.nodes.values().filter_map(|node| {
             let problem = Report::problem_of(node)?;
             Some(format!(
@@ -31,7 +29,7 @@ pub fn warnings(member: &Member) -> Vec<String> {
         warnings.extend(cut_off.take(MAX_NAMED));
     } else if member.identity.is_manager() {
         warnings.push("WARNING: this node was promoted, but has not joined the managers yet. If that lasts, check that they and this node reach each other at their advertised addresses, or demote it".into());
-    } else if let Some(problem) = member.context.anywhere.reach.problem()
+    } else if let Some(problem) = member.tunnel_problem()
         && member.agent.status().borrow().connected
     {
         warnings.push(format!("WARNING: {problem}"));
@@ -39,27 +37,15 @@ pub fn warnings(member: &Member) -> Vec<String> {
     warnings
 }
 
-pub fn closed_port(member: &Member) -> Option<String> {
-    let hosts = Vec::from_iter(
-        member
-            .silent_hosts
-            .borrow()
-            .iter()
-            .take(MAX_NAMED)
-            .map(IpAddr::to_string),
-    );
-    if hosts.is_empty() || member.context.anywhere.is_on() {
+fn unencrypted(state: &State) -> Option<String> {
+    if encryption::is_on(state) || Switch::of(state).phase == Phase::On {
         return None;
     }
-    let port = member
-        .context
-        .networks
-        .vxlan_port()
-        .unwrap_or(ipam::vxlan::DEFAULT_PORT);
+    let public = encryption::public_address(state)?;
+    let Switch { port, tcp_port, .. } = Switch::of(state);
     Some(format!(
-        "WARNING: overlay networks and published ports do not reach the containers on {}. Open {port}/udp \
-         between the nodes (4500/udp for an encrypted ingress network), also in the provider's firewall, or run `pontoon swarm anywhere on`",
-        hosts.join(", ")
+        "WARNING: overlay traffic crosses the public address {public} unencrypted, because the swarm's \
+         encryption is off. Open {port}/udp and {tcp_port}/tcp between the nodes, and run `pontoon swarm encryption on`"
     ))
 }
 

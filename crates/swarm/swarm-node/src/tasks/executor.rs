@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use swarm::agent::{Dependencies, Executor, TaskController};
 use swarm::anywhere::Directory;
 use swarm::ca::Identity;
-use swarm::labels::{ENGINE_ID, HOST_NETWORKS, IPV6_CLIENTS, MANAGER_ACCESS};
+use swarm::labels::{ENGINE_ID, HOST_NETWORKS, IPV6_CLIENTS, KEPT_SWITCH, MANAGER_ACCESS};
 use swarm_wire::pb;
 use tokio::sync::{mpsc, watch};
 use tracing::{error, warn};
@@ -41,6 +41,7 @@ impl Executor for NodeExecutor {
             .anywhere
             .report(&self.identity, &self.addresses)
             .await;
+        let kept_switch = self.context.anywhere.kept_switch().await;
         let plugin = |r#type: &str, name: &str| pb::PluginDescription {
             r#type: r#type.into(),
             name: name.into(),
@@ -76,6 +77,7 @@ impl Executor for NodeExecutor {
                         ENGINE_ID.with(&self.config.engine_id),
                         report.label(),
                     ])
+                    .chain(kept_switch.map(|switch| KEPT_SWITCH.with(&switch)))
                     .collect(),
                 plugins,
             }),

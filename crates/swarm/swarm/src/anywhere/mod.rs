@@ -5,11 +5,14 @@
 //! | [`Switch`]: phase and ports | a label of the cluster | the command |
 //! | [`Report`]: a node's public key and addresses | an engine label | the node, in its session |
 //! | a node's number | an engine label | the leader |
+//! | whether public addresses need the tunnel ([`encryption`]) | a label of the cluster | `swarm init`, and the command |
+//! | why a node waits for the tunnel | an engine label | the leader |
 //!
 //! Clients cannot write engine labels, and the Engine API hides all of these labels. The leader
 //! derives the [`Directory`] from them, and sends its differences in each node's session.
 
 mod directory;
+pub mod encryption;
 pub(crate) mod numbers;
 mod report;
 pub(crate) mod rules;

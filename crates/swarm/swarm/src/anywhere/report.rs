@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use swarm_wire::pb;
 
-use crate::labels::{Report, TUNNEL};
+use crate::labels::{Report, TUNNEL, WAIT_REASON};
 
 impl Report {
     pub fn new(key: [u8; 32], advertise: IpAddr, data_path: IpAddr) -> Self {
@@ -43,7 +43,10 @@ impl Report {
         if node.status.as_ref()?.state() != pb::node_status::State::Ready {
             return None;
         }
-        Some(Self::of(node)?.problem?.replace(char::is_control, " "))
+        let problem = WAIT_REASON
+            .get(&node.description)
+            .or_else(|| Self::of(node)?.problem)?;
+        Some(problem.replace(char::is_control, " "))
     }
 
     /// Returns the source address of a worker's session, if it is a router's.

@@ -9,14 +9,13 @@ use raft_store::{State, Tx};
 use swarm_wire::pb;
 
 use super::directory::{PUBLIC_LABEL, RELAY_LABEL, name, relay_label};
-use super::numbers;
-use super::switch;
+use super::{encryption, numbers, switch};
 use crate::ext::NodeExt as _;
 use crate::labels::{LAST_OFF, Labelled as _, Phase, Report, SWITCH, Switch, TUNNEL};
 
-pub(crate) const NEEDS_TUNNEL: &str = "this swarm encrypts all traffic between its nodes \
-    (`pontoon swarm anywhere`), which Docker cannot do: install the managers' release of Pontoon \
-    on this node";
+pub(crate) const NEEDS_TUNNEL: &str = "this swarm encrypts the traffic between its nodes, which \
+    Docker cannot do: install the managers' release of Pontoon on this node. To send in the clear, \
+    run `pontoon swarm encryption off` and `pontoon swarm anywhere off` on a manager";
 pub(crate) const MANAGERS_NEED: &str = "managers must reach each other directly, also with \
     `pontoon swarm anywhere`. Let the node be a worker, or forward 2377/tcp and the tunnel's ports \
     to it and join with its public address as --advertise-addr";
@@ -130,15 +129,9 @@ pub(crate) fn admit(
     let mut description = description.or(node.description.as_ref()).cloned();
     let mut number = numbers::of(node);
     if !Switch::of(state).is_off() {
-        let mut report = TUNNEL.get(&description).ok_or(NEEDS_TUNNEL)?;
-        let key = report.key;
+        let key = TUNNEL.get(&description).ok_or(NEEDS_TUNNEL)?.key;
         // A node that joins learns of the tunnel only in this session.
-        if report.is_starting && Switch::of(state).phase == Phase::On {
-            report
-                .problem
-                .get_or_insert_with(|| "the tunnel is starting".into());
-            TUNNEL.set(&mut description, &report);
-        }
+        encryption::hold_until_started(state, &mut description);
         let has_key = |node: &pb::Node| Report::of(node).is_some_and(|report| report.key == key);
         if !has_key(node)
             && let Some(owner) = state.nodes.values().find(|other| has_key(other))

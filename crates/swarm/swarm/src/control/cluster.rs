@@ -9,7 +9,7 @@ use tonic::Status;
 use super::cluster_spec::check;
 use super::refusal::Refusal;
 use super::{Control, nodes, root};
-use crate::anywhere::rules;
+use crate::anywhere::{encryption, rules};
 use crate::ca::{UnlockKey, token};
 
 impl Control {
@@ -57,7 +57,8 @@ impl Control {
             }
             UnlockKey::update(&mut cluster, rotate.manager_unlock_key)
                 .map_err(|error| Refusal::invalid(error.to_string()))?;
-            Ok(tx.update(cluster)?)
+            tx.update(cluster)?;
+            Ok(encryption::update_wait_labels(tx)?)
         })
         .await?;
         let cluster = self.view().clusters.get(id).cloned();

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::Control;
 use super::refusal::Refusal;
-use crate::anywhere::{numbers, rules};
+use crate::anywhere::{encryption, numbers, rules};
 use crate::certificate::Leaf;
 use crate::ext::{NodeExt, TaskExt};
 use crate::network_keys;
@@ -70,7 +70,11 @@ impl Control {
             }
             blacklist(tx, &node)?;
             orphan_tasks(tx, id)?;
-            Ok(tx.remove(Kind::Node, id)?)
+            tx.remove(Kind::Node, id)?;
+            if tx.state().nodes.values().any(|node| encryption::is_waiting(node)) {
+                encryption::update_wait_labels(tx)?;
+            }
+            Ok(())
         })
         .await
     }

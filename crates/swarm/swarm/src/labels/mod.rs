@@ -20,6 +20,12 @@ type Labels = BTreeMap<String, String>;
 pub const SWITCH: Label<Switch> = Label::new("pontoon.anywhere.switch");
 /// On the cluster: when a command has last ended the phase On, in milliseconds since 1970.
 pub const LAST_OFF: Label<u64> = Label::new("pontoon.anywhere.last-off");
+/// On the cluster: whether overlay traffic with a public address has to take the tunnel.
+pub const ENCRYPTION: Label<bool> = Label::new("pontoon.encryption");
+/// On an engine: why the node gets no gossip keys until the tunnel is on.
+pub const WAIT_REASON: Label<String> = Label::new("pontoon.encryption.waits");
+/// On an engine: the switch that the node keeps on, although restored managers have it off.
+pub const KEPT_SWITCH: Label<Switch> = Label::new("pontoon.anywhere.kept");
 /// On an engine, the node's number in the tunnel. On the cluster, where the search for a free one begins.
 pub const NUMBER: Label<u16> = Label::new("pontoon.anywhere.number");
 /// On the cluster: whether IPv6 clients reach published ports although the ingress network has only IPv4. The leader copies it into
@@ -47,6 +53,9 @@ fn is_internal(name: &str) -> bool {
     let names = [
         SWITCH.name,
         LAST_OFF.name,
+        ENCRYPTION.name,
+        WAIT_REASON.name,
+        KEPT_SWITCH.name,
         NUMBER.name,
         IPV6_CLIENTS.name,
         REVOKED_KEYS.name,
@@ -83,6 +92,7 @@ pub(crate) fn carry_over(stored: &pb::Cluster, next: &mut pb::ClusterSpec) {
     for name in [
         SWITCH.name,
         LAST_OFF.name,
+        ENCRYPTION.name,
         NUMBER.name,
         IPV6_CLIENTS.name,
         REVOKED_KEYS.name,

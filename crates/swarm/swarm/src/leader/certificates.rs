@@ -16,7 +16,7 @@ use tracing::info;
 use super::approval::check_approval;
 use super::background::Background;
 use crate::anywhere::rules::{MANAGERS_NEED, NEEDS_TUNNEL};
-use crate::anywhere::{Phase, Switch};
+use crate::anywhere::{Phase, Switch, encryption};
 use crate::ca::external::ExternalCa;
 use crate::ca::root::{DEFAULT_EXPIRY, RootCa};
 use crate::ca::{Error, LimitedToken, MANAGER, UnlockKey, WORKER, expired, token};
@@ -78,7 +78,12 @@ impl Certificates {
         seen: IpAddr,
         role: pb::NodeRole,
     ) -> Result<(), Status> {
-        let has_tunnel = Switch::of(&self.cluster.view()).phase == Phase::On;
+        let state = self.cluster.view();
+        let own = path.node_ip.parse::<IpAddr>();
+        let gets_tunnel = own
+            .iter()
+            .any(|own| encryption::blocking_address(&state, "", *own).is_some());
+        let has_tunnel = gets_tunnel || Switch::of(&state).phase == Phase::On;
         if has_tunnel && role == pb::NodeRole::Worker {
             return Ok(());
         }
@@ -88,7 +93,7 @@ impl Certificates {
             .members
             .values()
             .any(|m| m.addr == path.manager_addr);
-        match path.node_ip.parse::<IpAddr>() {
+        match own {
             Ok(own) if is_direct && own != seen && has_tunnel => {
                 Err(Status::failed_precondition(format!(
                     "this node is behind NAT (its address is {own}, but the manager sees {seen}): \
@@ -137,7 +142,10 @@ impl Certificates {
         } else {
             limited.as_ref().ok_or_else(invalid)?.role
         };
-        if !request.has_tunnel && !Switch::of(&self.cluster.view()).is_off() {
+        let state = self.cluster.view();
+        let needs_tunnel = !Switch::of(&state).is_off()
+            || encryption::blocking_address(&state, "", seen).is_some();
+        if needs_tunnel && !request.has_tunnel {
             return Err(Status::failed_precondition(NEEDS_TUNNEL));
         }
         if let Some(path) = &request.path {

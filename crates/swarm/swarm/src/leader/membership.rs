@@ -83,7 +83,7 @@ impl pb::raft_membership_server::RaftMembership for Membership {
                 }
             }));
         }
-        // A demoted manager's certificate is valid for a while, but the store's keys are no longer for it.
+        // A manager whose demotion is under way still has the role, but the store's keys are no longer for it.
         let state = self.store.view();
         let node = state.nodes.get(&caller.node_id);
         if is_external && node.is_none_or(|node| desired(node) != pb::NodeRole::Manager) {

@@ -58,6 +58,7 @@ use self::dispatcher::Dispatcher;
 use self::logs::Logs;
 use self::membership::Membership;
 use self::plugins::{Link, Plugins};
+use crate::anywhere::encryption;
 use crate::ca::Identity;
 use crate::control::Control;
 use crate::replica::access::{self, ANY_NODE, MANAGERS};
@@ -82,7 +83,11 @@ impl Leader {
         peers: Peers,
         config: &Config,
     ) -> Result<Self, raft_store::Error> {
-        cluster.store.update(dispatcher::mark_nodes_unknown).await?;
+        let take_over = |tx: &mut raft_store::Tx| {
+            dispatcher::mark_nodes_unknown(tx)?;
+            encryption::set_initial_setting(tx)
+        };
+        cluster.store.update(take_over).await?;
 
         let background = Background::default();
         let dispatcher = Dispatcher::start(cluster.clone(), &identity.node_id, background.clone());

@@ -121,6 +121,7 @@ fn cluster(id: &str, init: &Init, root: &RootCa) -> pb::Cluster {
 fn with_defaults(mut spec: pb::ClusterSpec) -> pb::ClusterSpec {
     spec.annotations.get_or_insert_default().name = "default".into();
     crate::labels::IPV6_CLIENTS.set(&mut spec, &true);
+    crate::labels::ENCRYPTION.set(&mut spec, &true);
     spec.orchestration.get_or_insert(pb::OrchestrationConfig {
         task_history_retention_limit: 5,
     });

@@ -23,6 +23,7 @@ mod replicated;
 mod restart;
 mod restart_policy;
 mod slots;
+mod stack_names;
 mod starts;
 mod task;
 mod update;
@@ -38,6 +39,7 @@ use swarm_wire::pb::service_spec::Mode;
 pub use self::leaving::{Survey, assess_leaving, written_folders};
 use self::memory::Memory;
 use self::slots::is_global;
+use self::stack_names::StackNames;
 use crate::ext::{TaskExt, takes_same_tasks};
 use crate::pass::Pass;
 use crate::{homes, images};
@@ -50,6 +52,7 @@ pub struct Orchestrator {
     tasks_without_service: BTreeSet<String>,
     homes: homes::Upkeep,
     memory: Memory,
+    stack_names: StackNames,
 }
 
 impl Orchestrator {
@@ -122,6 +125,8 @@ impl Orchestrator {
             self.add_services_of_node(pass, &id);
         }
         self.services.extend(self.memory.due(pass.now));
+        let affected = self.stack_names.update(pass.state(), &self.services);
+        self.services.extend(affected);
         for id in std::mem::take(&mut self.services) {
             self.memory.clear_next_run(&id);
             self.reconcile(pass, &id)?;
@@ -171,7 +176,7 @@ impl Orchestrator {
             homes::Upkeep::forget_service(pass, id)?;
             return reaper::reap_removed_service(pass, id);
         };
-        task::update_labels(pass, &service)?;
+        task::update_labels(pass, &service, &self.stack_names.contested(id))?;
         homes::remember(pass, &service)?;
         images::remember_rollback(pass, &service)?;
         match service.spec.as_ref().and_then(|spec| spec.mode.as_ref()) {

@@ -1,5 +1,7 @@
 //! Creates tasks, and checks whether they match their service's spec.
 
+use std::collections::BTreeSet;
+
 use raft_store::{Error, State};
 use swarm_wire::pb;
 
@@ -104,15 +106,27 @@ fn needs_new_task(label: &str) -> bool {
         && !label.starts_with("pontoon.policy")
 }
 
-/// Copies a service's other labels into its tasks that have not ended. So nodes apply changed policies to running tasks.
-pub fn update_labels(pass: &mut Pass, service: &pb::Service) -> Result<(), Error> {
+/// Copies a service's other labels into its tasks that have not ended. So nodes apply changed policies to running tasks, and
+/// learn the `contested` names of their stack.
+pub fn update_labels(
+    pass: &mut Pass,
+    service: &pb::Service,
+    contested: &BTreeSet<&str>,
+) -> Result<(), Error> {
     fn live(annotations: Option<&pb::Annotations>) -> impl Iterator<Item = (&String, &String)> {
         annotations
             .into_iter()
             .flat_map(|a| &a.labels)
             .filter(|(key, _)| !needs_new_task(key))
     }
-    let wanted = service.spec.as_ref().and_then(|s| s.annotations.as_ref());
+    let mut wanted = service.spec.as_ref().and_then(|s| s.annotations.clone());
+    if let Some(wanted) = &mut wanted
+        && !contested.is_empty()
+    {
+        let names = Vec::from_iter(contested.iter().copied()).join(",");
+        wanted.labels.insert(policy::STACK_NAMES.into(), names);
+    }
+    let wanted = wanted.as_ref();
     let tasks = pass
         .state()
         .service_tasks(&service.id)

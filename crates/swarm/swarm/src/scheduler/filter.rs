@@ -1,11 +1,12 @@
 //! Checks whether a node is suitable for a task. Order and texts are SwarmKit's.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use swarm_wire::pb;
 
-use super::generic;
 use super::load::{self, Load};
+use super::{generic, policies};
 use crate::anywhere::Report;
 use crate::constraint::{self, Constraint};
 use crate::ext::{NetworkExt, NodeExt, TaskExt};
@@ -21,6 +22,7 @@ pub enum Refusal {
     /// With the kind and the name of the first one that is missing.
     Plugin(String),
     Network,
+    Policy,
     Constraint,
     Platform,
     HostPort,
@@ -41,6 +43,8 @@ pub struct Filters<'a> {
     pin: Option<Pin>,
     /// Docker cannot create one of its networks.
     needs_pontoon: bool,
+    /// It is only worked out in a swarm with a node of Docker.
+    has_policy: OnceCell<bool>,
 }
 
 impl<'a> Filters<'a> {
@@ -59,6 +63,7 @@ impl<'a> Filters<'a> {
                 .iter()
                 .filter_map(|attachment| attachment.network.as_deref())
                 .any(NetworkExt::needs_pontoon),
+            has_policy: OnceCell::new(),
         }
     }
 
@@ -72,6 +77,8 @@ impl<'a> Filters<'a> {
             Some(Refusal::Plugin(plugin))
         } else if self.needs_pontoon && !node.runs_pontoon() {
             Some(Refusal::Network)
+        } else if !node.runs_pontoon() && self.has_policy() {
+            Some(Refusal::Policy)
         } else if !self.constraints.iter().all(|c| c.matches(node)) {
             Some(Refusal::Constraint)
         } else if !self.platform(node) || !self.pinned_image(node) {
@@ -85,6 +92,13 @@ impl<'a> Filters<'a> {
         } else {
             None
         }
+    }
+
+    fn has_policy(&self) -> bool {
+        !self.task.is_attachment()
+            && *self
+                .has_policy
+                .get_or_init(|| policies::are_enforced(self.task))
     }
 
     /// The user has chosen the node of a standalone container.
@@ -246,6 +260,7 @@ impl Refusal {
             Self::Resources => format!("insufficient resources on {nodes}"),
             Self::Plugin(plugin) => format!("missing plugin on {nodes}: {plugin:.300}"),
             Self::Network => format!("network that Docker's engine cannot make on {nodes}"),
+            Self::Policy => format!("Docker enforces no policy on {nodes}"),
             Self::Constraint => format!("scheduling constraints not satisfied on {nodes}"),
             Self::Platform => format!("unsupported platform on {nodes}"),
             Self::HostPort => format!("host-mode port already in use on {nodes}"),

@@ -8,6 +8,7 @@ mod filter;
 mod generic;
 mod home;
 mod load;
+mod policies;
 mod spread;
 pub mod standalone;
 

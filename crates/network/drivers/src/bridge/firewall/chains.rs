@@ -4,13 +4,13 @@ use std::net::IpAddr;
 
 use cnm::driver::{Firewall, Host};
 use netstate::nft::{BaseKind, Field, Hook, Statement, Value, Verdict};
-use netstate::{LOOPBACK_REPLY_MARK, RELAY_PROBES, Row};
+use netstate::{LOOPBACK_REPLY_MARK, RELAY_PROBES, RELAYED_CLIENTS, Row};
 
+use super::local_tasks;
 use super::sets::{
     self, BRIDGES, CONCEALED, FLANNEL, HAIRPIN, INTERNAL, LINKS, MASQUERADE, PUBLISHED,
     PUBLISHED_RANGES, ROUTED, SAME_BRIDGE, SNAT, TRUSTED, UNPROTECTED,
 };
-use super::{host_input_rules, local_tasks};
 use crate::nftables::{
     ACCEPT, DROP, IpTable, PortMap, base, differs, equals, in_set, in_subnet, not_in_set, priority,
     set_address,
@@ -21,7 +21,8 @@ const LOOPBACK_INTERFACES: [&str; 2] = ["lo", "loopback0"];
 /// A chain of the IPv6 table, with a rule for each network.
 const TO_GATEWAY: &str = "to_gateway";
 
-const FORWARD: &str = "forward";
+pub(super) const FORWARD: &str = "forward";
+pub(super) const PREROUTING: &str = "prerouting";
 /// The chain for new connections to an address of the host.
 const TO_HOST: &str = "to_host";
 
@@ -31,19 +32,13 @@ pub(super) fn rows(table: &IpTable, host: &Host) -> Vec<Row> {
     let mut rows = vec![Row::NftTable(table.table.clone())];
     rows.extend(sets::definitions(table));
     rows.extend(local_tasks::maps(table));
-    let mut prerouting = Vec::new();
-    if firewall.host_policy {
-        rows.extend(host_input_rules::rows(table));
-        prerouting.push(host_input_rules::translate_accepted_only());
-    }
-    prerouting.extend(translate_published(table, host));
 
     let filter = |hook, priority| base(BaseKind::Filter, hook, priority);
     let nat = |hook, priority| base(BaseKind::Nat, hook, priority);
     let raw = filter(Hook::Prerouting, priority::RAW);
     rows.extend(table.base_chain("raw", raw, protect_loopback(table)));
     let before_routing = nat(Hook::Prerouting, priority::DSTNAT);
-    rows.extend(table.base_chain("prerouting", before_routing, prerouting));
+    rows.extend(table.base_chain(PREROUTING, before_routing, translate_published(table, host)));
     let translated = filter(Hook::Prerouting, priority::FILTER);
     rows.extend(table.base_chain("loopback", translated, mark_loopback_replies(table)));
     if table.v6 {
@@ -209,7 +204,15 @@ pub(super) fn accept_probes() -> Vec<Statement> {
 fn replace_source(table: &IpTable) -> Vec<Vec<Statement>> {
     let to_bridge = || in_set(&[Field::OifName], BRIDGES);
     let to_outside = || not_in_set(&[Field::OifName], BRIDGES);
-    vec![
+    let mut rules = Vec::new();
+    if !table.v6 {
+        rules.push(vec![
+            in_subnet(table.saddr, cnm::RELAY_SOURCES.into()),
+            to_bridge(),
+            Statement::SnatPrefix(RELAYED_CLIENTS.trunc()),
+        ]);
+    }
+    rules.extend([
         // The host's own connections to 127.0.0.1 and ::1.
         vec![
             in_subnet(table.saddr, table.loopback),
@@ -241,5 +244,6 @@ fn replace_source(table: &IpTable) -> Vec<Vec<Statement>> {
                 map: SNAT.into(),
             },
         ],
-    ]
+    ]);
+    rules
 }

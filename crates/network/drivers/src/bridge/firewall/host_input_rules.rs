@@ -1,120 +1,92 @@
-//! `--firewall-policy=host`: the host's own input rules decide who reaches published ports.
+//! Lets the host's own input rules decide who reaches published ports.
 //!
 //! Packets to published ports are translated and forwarded, so they never pass the input rules, where firewalls such as ufw and
-//! firewalld filter. With this option, the first packet of a connection is not translated at first and passes the input rules
-//! like a packet to a service of the host. If they accept it, a chain after them copies it to a veth pair that leads back
-//! into the host, and there it is translated. Later packets of the connection are translated at once.
+//! firewalld filter. With these rows, the first packet of a connection is not translated at first, and passes the input rules like a
+//! packet to a service of the host. If they accept it, it arrives once more on its link, and is translated then. Later packets of the
+//! connection are translated at once.
 //!
 //! ```text
-//!   client ──► prerouting ──► input: the host's rules ──► input: `gate` copies it to pontoon-out
-//!   pontoon-in ──► prerouting: translate ──► forward ──► container
+//!   eth0 ──► prerouting ──► input: the host's rules ──► input: `gate` admits it ─┐
+//!   eth0 ──► prerouting: admitted, so translate ──► forward ──► container        │
+//!     ▲─────────────────────────── Row::ReceiveAgain ────────────────────────────┘
 //! ```
-//! No process takes part, and the container sees the client's address.
+//! No process takes part. Forward rules see the client's link, and the container sees its address. The host's own containers are exempt.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use cnm::driver::Host;
+use netstate::Row;
+use netstate::nft::{BaseKind, Field, Hook, Statement, Type, Verdict};
 
-use netstate::nft::{BaseKind, Field, Hook, Statement, Value, Verdict};
-use netstate::{Link, LinkKind, Mac, Ns, Route, Row, VethPeer};
+use super::chains::{self, PREROUTING};
+use super::receive_again::{self, FIRST, LAST, from_loopback};
+use super::sets::{BRIDGES, HAIRPIN, host_table};
+use crate::nftables::{DROP, IpTable, PortMap, RETURN, base, in_set, not_in_set};
 
-use super::sets::INTERNAL;
-use crate::nftables::{DROP, IpTable, PortMap, RETURN, base, differs, equals, in_set};
-use crate::rows::{link, sysctl};
-
-const GATE: &str = "gate";
 const ADMIT: &str = "admit";
-/// After all other input rules, which firewalls place at priority 0, 10 or 50.
-const AFTER_INPUT_RULES: i32 = 300;
+/// The connections whose first packet the input rules have accepted.
+const ADMITTED: &str = "admitted";
+/// Longer than a TCP client waits before it repeats a packet.
+const CONNECTION_SECONDS: u32 = 3;
+/// Longer than a DNS client waits.
+const CLIENT_SECONDS: u32 = 10;
 
-const VETH_OUT: &str = "pontoon-out";
-const VETH_IN: &str = "pontoon-in";
-const VETH_IN_MAC: Mac = Mac([0x02, 0x42, 0, 0, 0, 8]);
-/// From the prefix of RFC 7335, which is for addresses that only this host knows.
-const VETH_IN_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 6);
-
-/// The next hop that packets are copied to: addresses that are reserved and belong to nobody (RFC 7600, RFC 6666).
-fn next_hop(v6: bool) -> IpAddr {
-    match v6 {
-        false => Ipv4Addr::new(192, 0, 0, 8).into(),
-        true => Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 8).into(),
+/// `has_ebpf` says whether [`Row::ReceiveAgain`] works.
+pub fn rows(host: &Host, v6: bool, has_ebpf: bool) -> Vec<Row> {
+    let table = host_table(v6);
+    let can_send_back =
+        has_ebpf && !host.unsupported.payload_writes && !host.unsupported.dup[usize::from(v6)];
+    let mut rows = chains::rows(&table, host);
+    let key = if can_send_back {
+        let (key, types) = receive_again::connection(&table);
+        rows.push(table.dynamic_set(ADMITTED, types, CONNECTION_SECONDS));
+        rows.extend(receive_again::rows(&table, host));
+        key
+    } else {
+        // The client has to repeat its packet. Without the source port, that delays only one of its connections in a while.
+        let key = [vec![table.saddr], table.destination()].concat();
+        let types: Vec<Type> = [vec![table.address], table.destination_types()].concat();
+        rows.push(table.dynamic_set(ADMITTED, types, CLIENT_SECONDS));
+        key
+    };
+    // A bridge may also have the host's NIC, so a container is known by its subnet too.
+    for is_outside in [
+        not_in_set(&[Field::IifName], BRIDGES),
+        not_in_set(&[table.saddr, table.saddr], HAIRPIN),
+    ] {
+        let leave_untranslated = vec![is_outside, not_in_set(&key, ADMITTED), RETURN];
+        rows.push(table.rule(PREROUTING, 0, leave_untranslated));
     }
-}
 
-/// The first rule of chain `prerouting`: leaves packets untranslated until the input rules have accepted them.
-pub(super) fn translate_accepted_only() -> Vec<Statement> {
-    vec![
-        differs(Field::IifName, Value::Ifname(VETH_IN.into())),
-        RETURN,
-    ]
-}
-
-pub(super) fn rows(table: &IpTable) -> Vec<Row> {
-    let after_input_rules = base(BaseKind::Filter, Hook::Input, AFTER_INPUT_RULES);
-    let mut rows = table.base_chain(GATE, after_input_rules, find_published(table));
-    rows.extend(table.chain(ADMIT, send_again(table.v6)));
-    rows.extend(veth_rows(table.v6));
+    // An admitted packet gets here only if it cannot be translated. Sending it back again would never end.
+    let mut admit = vec![vec![in_set(&key, ADMITTED), DROP]];
+    admit.push(vec![Statement::Remember {
+        key: key.clone(),
+        set: ADMITTED.into(),
+    }]);
+    admit.push(vec![not_in_set(&key, ADMITTED), DROP]);
+    if can_send_back {
+        admit.extend(receive_again::send_back(&table));
+    }
+    admit.push(vec![DROP]);
+    rows.extend(table.chain(ADMIT, admit));
+    let after_input_rules = base(BaseKind::Filter, Hook::Input, LAST);
+    rows.extend(table.base_chain("gate", after_input_rules, find_published(&table)));
+    // A copy that has not found its link must not be translated as a packet of the host.
+    let drop_copy = vec![from_loopback(), in_set(&key, ADMITTED), DROP];
+    let first = base(BaseKind::Filter, Hook::Prerouting, FIRST);
+    rows.extend(table.base_chain("stray_copies", first, vec![drop_copy]));
     rows
 }
 
 /// Finds packets to published ports among those that the input rules accepted.
 fn find_published(table: &IpTable) -> Vec<Vec<Statement>> {
-    let from_veth = equals(Field::IifName, Value::Ifname(VETH_IN.into()));
     let mut rules = vec![
-        vec![from_veth, RETURN],
         vec![Statement::CtEstablishedRelated, RETURN],
+        vec![from_loopback(), RETURN],
+        // The administrator has redirected it.
+        vec![Statement::CtStatusDnat, RETURN],
     ];
     let admit = || Statement::Verdict(Verdict::Goto(ADMIT.into()));
     let maps = [PortMap::AtAddress, PortMap::AtAnyAddress, PortMap::Range];
     rules.extend(maps.map(|map| vec![in_set(&map.key(table), map.name()), admit()]));
     rules
-}
-
-/// Copies packets to the veth pair, except those from internal networks.
-fn send_again(v6: bool) -> Vec<Vec<Statement>> {
-    vec![
-        vec![in_set(&[Field::IifName], INTERNAL), DROP],
-        vec![Statement::Dup(next_hop(v6)), DROP],
-    ]
-}
-
-fn veth_rows(v6: bool) -> Vec<Row> {
-    let peer = VethPeer {
-        ns: Ns::Host,
-        name: VETH_IN.into(),
-        mac: Some(VETH_IN_MAC),
-    };
-    let ip = next_hop(v6);
-    let mut rows = vec![
-        Row::Link(Link {
-            // Fits the largest packet that any interface can bring.
-            mtu: Some(65535),
-            ..link(&Ns::Host, VETH_OUT, LinkKind::Veth { peer })
-        }),
-        Row::Route(Route {
-            ns: Ns::Host,
-            dst: ip.into(),
-            via: None,
-            link: VETH_OUT.into(),
-            table: None,
-            onlink: false,
-        }),
-        Row::Neighbour {
-            ns: Ns::Host,
-            link: VETH_OUT.into(),
-            ip,
-            mac: VETH_IN_MAC,
-        },
-    ];
-    if !v6 {
-        // The way back to the client is another interface, so only the loose reverse path filter accepts these packets.
-        // Loose (2) wins over a strict `all` (1), because the kernel takes the larger value. The filter needs an address on the
-        // interface.
-        let key = format!("net/ipv4/conf/{VETH_IN}/rp_filter");
-        rows.push(sysctl(&Ns::Host, key, "2"));
-        rows.push(Row::Address {
-            ns: Ns::Host,
-            link: VETH_IN.into(),
-            address: IpAddr::from(VETH_IN_ADDRESS).into(),
-        });
-    }
-    rows
 }

@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use netstate::Row;
 use netstate::nft::{Distribution, Field, Statement, Type, Value, Verdict};
 
-use super::sets::{BRIDGES, PUBLISHED, host_table};
+use super::sets::{BRIDGES, INGRESS, PUBLISHED, host_table};
 use crate::nftables::{IpTable, not_in_set, not_in_subnet, port_key};
 
 const SERVICES: &str = "services";
@@ -31,11 +31,12 @@ pub(super) fn maps(table: &IpTable) -> [Row; 2] {
 }
 
 /// Clients in containers and on the loopback address need the sandbox, which replaces their address: otherwise a task could not reach
-/// itself.
+/// itself. So do clients whose network overlaps the ingress network, because one of them may have the task's own address.
 pub(super) fn translate(table: &IpTable) -> Vec<Statement> {
     vec![
         not_in_set(&[Field::IifName], BRIDGES),
         not_in_subnet(table.saddr, table.loopback),
+        not_in_set(&[table.saddr], INGRESS),
         Statement::Vmap {
             key: vec![Field::L4Proto, Field::ThDport],
             map: SERVICES.into(),

@@ -29,10 +29,12 @@
 
 mod chains;
 pub(super) mod hairpin;
-mod host_input_rules;
+pub(super) mod host_input_rules;
 pub(super) mod local_tasks;
+mod receive_again;
 pub(super) mod relayed_clients;
 mod sets;
+pub(super) mod stranger_probes;
 pub(super) mod transit;
 
 use std::net::IpAddr;
@@ -46,8 +48,8 @@ use netstate::{HostFirewall, Row};
 use super::settings::{GatewayMode, Settings, pools};
 use crate::nftables::port_key;
 use sets::{
-    BRIDGES, CONCEALED, FLANNEL, HAIRPIN, INTERNAL, LINKS, MASQUERADE, ROUTED, SAME_BRIDGE, SNAT,
-    TRUSTED, UNPROTECTED,
+    BRIDGES, CONCEALED, FLANNEL, HAIRPIN, INGRESS, INTERNAL, LINKS, MASQUERADE, ROUTED,
+    SAME_BRIDGE, SNAT, TRUSTED, UNPROTECTED,
 };
 pub(super) use sets::{PUBLISHED, PUBLISHED_RANGES, host_table};
 
@@ -140,9 +142,12 @@ pub(super) fn masquerade_rows(to: &Endpoint, from: &[IpNet]) -> Vec<Row> {
         let table = host_table(to.is_ipv6());
         let from = from.iter().filter(|f| f.addr().is_ipv6() == to.is_ipv6());
         let pair = |from| vec![Value::Ip(from), Value::Ip(to)];
-        let mut rows: Vec<Row> = from
-            .map(|from| table.interval(HAIRPIN, pair(from.network()), pair(from.broadcast())))
-            .collect();
+        let mut rows = Vec::new();
+        for subnet in from {
+            let (first, last) = (subnet.network(), subnet.broadcast());
+            rows.push(table.interval(HAIRPIN, pair(first), pair(last)));
+            rows.push(table.interval(INGRESS, vec![Value::Ip(first)], vec![Value::Ip(last)]));
+        }
         rows.push(table.element(CONCEALED, vec![Value::Ip(to)]));
         rows
     };

@@ -19,31 +19,23 @@ use cnm::RelayedPort;
 use cnm::driver::Host;
 use cnm::model::{Mapping, Network};
 use ipnet::{IpNet, Ipv6Net};
-use netstate::nft::{BaseKind, Field, Hook, Set, Statement, Type, Value, Verdict};
-use netstate::{ADMITTED_LABEL, NOTE_LINK_MARK, Ns, RECEIVE_AGAIN_MARK, RELAY_PROBES, Route, Row};
+use netstate::nft::{BaseKind, Field, Hook, Statement, Value, Verdict};
+use netstate::{ADMITTED_LABEL, Ns, RELAY_PROBES, Route, Row};
 
 use super::chains::is_to_host;
+use super::receive_again::{self, FIRST, LAST, from_loopback};
 use crate::nftables::{
-    DROP, IpTable, PortMap, RETURN, base, differs, equals, in_set, in_subnet, port_entries,
-    priority, protocol_number,
+    DROP, IpTable, PortMap, RETURN, base, equals, in_set, in_subnet, port_entries, priority,
+    protocol_number,
 };
 
 /// The connections whose first packet has passed the forward hook.
 const ADMITTED: &str = "admitted";
 /// Longer than a client waits before it repeats a packet.
 const ADMITTED_SECONDS: u32 = 10;
-/// The source MAC of each admitted client, which the copy of its first packet has lost. nft 1.0.6 cannot load a longer key.
-const SENDERS: &str = "senders";
-/// The addresses of the fragments that were copied.
-const FRAGMENTED: &str = "fragmented";
 const ADMIT: &str = "admit";
-/// Before all rules, and before fragments are reassembled.
-const FIRST: i32 = -450;
-/// After all rules, and before conntrack keeps the connection.
-const LAST: i32 = 300;
 const LABEL: Statement = Statement::SetCtLabel(ADMITTED_LABEL);
 const LINK_LOCAL: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10);
-const FRAGMENT_HEADER: u8 = 44;
 
 fn probe_address(container: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::from_bits(RELAY_PROBES.addr().to_bits() | u128::from(container.to_bits()))
@@ -88,60 +80,27 @@ pub fn rows(network: &Network, bridge: &str, ports: &[&RelayedPort], host: &Host
 }
 
 fn table_rows(table: &IpTable, host: &Host) -> Vec<Row> {
-    let key = vec![
-        table.saddr,
-        table.daddr,
-        Field::L4Proto,
-        Field::ThSport,
-        Field::ThDport,
-    ];
-    let types = [
-        vec![table.address],
-        table.destination_types(),
-        vec![Type::Port],
-    ]
-    .concat();
+    let (key, types) = receive_again::connection(table);
     let is_admitted = || in_set(&key, ADMITTED);
     let maps = [PortMap::AtAddress, PortMap::AtAnyAddress];
 
-    let returned = vec![
-        // Otherwise the packet would pass the input rules as one of the host's own.
-        vec![from_loopback(), is_admitted(), DROP],
-        vec![
-            equals(Field::MetaMark, Value::Mark(RECEIVE_AGAIN_MARK)),
-            Statement::ForThisHost,
-            Statement::SetMetaMark(0),
-            Statement::FromEthernet,
-            Statement::SetSourceMacFromMap {
-                key: vec![table.saddr],
-                map: SENDERS.into(),
-            },
-        ],
-    ];
+    // Otherwise the packet would pass the input rules as one of the host's own.
+    let drop_copy = vec![from_loopback(), is_admitted(), DROP];
     let mut detour = vec![vec![is_admitted(), LABEL, RETURN]];
     detour.extend(maps.map(|map| vec![is_to_host(table, host), map.translate(table)]));
 
     let mut rows = vec![
         Row::NftTable(table.table.clone()),
         table.dynamic_set(ADMITTED, types, ADMITTED_SECONDS),
-        Row::NftSet(Set {
-            table: table.table.clone(),
-            name: SENDERS.into(),
-            key: vec![table.address],
-            data: Some(vec![Type::Mac]),
-            interval: false,
-            timeout: Some(ADMITTED_SECONDS),
-        }),
-        Row::ReceiveAgain,
     ];
+    rows.extend(receive_again::rows(table, host));
     rows.extend(host.firewall.forward.then(|| Row::host_forwarding(true)));
     rows.extend(maps.map(|map| map.definition(table)));
     rows.extend(admission_rows(table, &key));
     let first = base(BaseKind::Filter, Hook::Prerouting, FIRST);
-    rows.extend(table.base_chain("returned", first, returned));
+    rows.extend(table.base_chain("stray_copies", first, vec![drop_copy]));
     let after_other_nat = base(BaseKind::Nat, Hook::Prerouting, priority::DSTNAT + 1);
     rows.extend(table.base_chain("detour", after_other_nat, detour));
-    rows.extend(fragment_rows(table, host));
     rows.extend(link_local_rows(table));
     // IPv4 clients do not pass the forward hook either if they are on this host, or if the administrator redirects them.
     let mut exempt = Vec::new();
@@ -169,28 +128,12 @@ fn admission_rows(table: &IpTable, key: &[Field]) -> Vec<Row> {
         ]);
     }
     forwarded.push(vec![is_probe(), DROP]);
-    let remember_mac = vec![
-        Statement::FromEthernet,
-        Statement::ForgetEntry {
-            key: vec![table.saddr],
-            data: Field::EtherSaddr,
-            map: SENDERS.into(),
-        },
-        Statement::RememberEntry {
-            key: vec![table.saddr],
-            data: Field::EtherSaddr,
-            map: SENDERS.into(),
-            seconds: ADMITTED_SECONDS,
-        },
-    ];
-    let send_back = vec![
-        Statement::Remember {
-            key: key.to_vec(),
-            set: ADMITTED.into(),
-        },
-        Statement::SetMetaMark(RECEIVE_AGAIN_MARK),
-        Statement::Dup(Ipv6Addr::LOCALHOST.into()),
-    ];
+    let mut admit = vec![vec![Statement::Remember {
+        key: key.to_vec(),
+        set: ADMITTED.into(),
+    }]];
+    admit.extend(receive_again::send_back(table));
+    admit.push(vec![DROP]);
     // An input rule may drop the copy, which has no IPsec state. Then the client's next packet needs the admission.
     let forget = vec![
         in_set(key, ADMITTED),
@@ -199,46 +142,11 @@ fn admission_rows(table: &IpTable, key: &[Field]) -> Vec<Row> {
             set: ADMITTED.into(),
         },
     ];
-    let mut rows = table.chain(ADMIT, vec![remember_mac, send_back, vec![DROP]]);
+    let mut rows = table.chain(ADMIT, admit);
     let before_source_nat = base(BaseKind::Filter, Hook::Postrouting, priority::SRCNAT - 1);
     rows.extend(table.base_chain("forwarded", before_source_nat, forwarded));
     let after_input_rules = base(BaseKind::Filter, Hook::Input, LAST);
     rows.extend(table.base_chain("delivered", after_input_rules, vec![forget]));
-    rows
-}
-
-fn from_loopback() -> Statement {
-    equals(Field::IifName, Value::Ifname("lo".into()))
-}
-
-/// Copies each fragment to [`Row::ReceiveAgain`], which has to know the link of a reassembled packet.
-fn fragment_rows(table: &IpTable, host: &Host) -> Vec<Row> {
-    let key = vec![table.saddr, table.daddr];
-    let is_fragment = || equals(Field::Ip6NextHeader, Value::Protocol(FRAGMENT_HEADER));
-    // A copy gets this far if an output rule has changed its mark. It must not pass the input rules as a packet of the host.
-    let drop_copy = vec![
-        from_loopback(),
-        is_fragment(),
-        in_set(&key, FRAGMENTED),
-        DROP,
-    ];
-    let copy = vec![
-        is_fragment(),
-        differs(Field::IifName, Value::Ifname("lo".into())),
-        equals(Field::MetaMark, Value::Mark(0)),
-        is_to_host(table, host),
-        Statement::Remember {
-            key,
-            set: FRAGMENTED.into(),
-        },
-        Statement::SetMetaMark(NOTE_LINK_MARK),
-        Statement::Dup(Ipv6Addr::LOCALHOST.into()),
-        Statement::SetMetaMark(0),
-    ];
-    // Here a returned fragment still has its mark, so it is not copied.
-    let before_returned = base(BaseKind::Filter, Hook::Prerouting, FIRST - 1);
-    let mut rows = table.base_chain("fragments", before_returned, vec![drop_copy, copy]);
-    rows.push(table.dynamic_set(FRAGMENTED, vec![table.address; 2], ADMITTED_SECONDS));
     rows
 }
 

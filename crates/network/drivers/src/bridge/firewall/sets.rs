@@ -24,6 +24,8 @@ pub(super) const UNPROTECTED: &str = "unprotected";
 pub(super) const HAIRPIN: &str = "hairpin";
 /// Containers that see the host's address instead of those of the host's other containers.
 pub(super) const CONCEALED: &str = "concealed";
+/// The subnets of the ingress network.
+pub(super) const INGRESS: &str = "ingress_subnets";
 /// Subnets whose packets get the address of the outgoing interface as their source.
 pub(super) const MASQUERADE: &str = "masqueraded";
 /// Subnets whose packets get an address from the network's options as their source.
@@ -62,6 +64,7 @@ pub(super) fn definitions(table: &IpTable) -> Vec<Row> {
         table.set(UNPROTECTED, interface()),
         table.interval_set(HAIRPIN, [address(), address()].concat()),
         table.set(CONCEALED, address()),
+        table.interval_set(INGRESS, address()),
         table.interval_set(MASQUERADE, address()),
         table.interval_map(SNAT, address(), address()),
         table.set(LINKS, [address(), port()].concat()),

@@ -39,7 +39,7 @@ pub fn relayed_client_rows(ns: &Ns) -> Vec<Row> {
         Row::Address {
             ns: ns.clone(),
             link: "lo".into(),
-            address: cnm::RELAYED_CLIENTS.into(),
+            address: netstate::RELAYED_CLIENTS.into(),
         },
         // ARP requests still come from the address on the ingress network.
         sysctl(ns, "net/ipv4/conf/all/arp_announce", "2"),

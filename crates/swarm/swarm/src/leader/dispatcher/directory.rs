@@ -83,6 +83,7 @@ impl Publisher {
     pub fn subscribe(&self, known_digest: Vec<u8>) -> Subscription {
         self.refresh();
         Subscription {
+            publisher: self.clone(),
             latest: self.latest.subscribe(),
             known_digest,
             sent: None,
@@ -92,6 +93,7 @@ impl Publisher {
 
 /// Tracks which edition one node has.
 pub struct Subscription {
+    publisher: Publisher,
     latest: watch::Receiver<Latest>,
     /// The digest in the session's request. Docker's nodes send none, and get nothing.
     known_digest: Vec<u8>,
@@ -100,7 +102,12 @@ pub struct Subscription {
 
 impl Subscription {
     /// Returns the difference to send, or no bytes. The first call always tells the phase.
+    /// The switch is at least as new as in a view of the store that was taken before the call.
     pub fn take(&mut self) -> Vec<u8> {
+        let published = self.latest.borrow().edition.directory.switch;
+        if published != Switch::of(&self.publisher.cluster.view()) {
+            self.publisher.refresh();
+        }
         let new = self.latest.borrow_and_update().edition.clone();
         if self.known_digest.is_empty() {
             return Vec::new();
@@ -115,7 +122,7 @@ impl Subscription {
     }
 
     pub async fn changed(&mut self) {
-        // Each session's task keeps the publisher alive.
+        // This fails only without a publisher.
         let _ = self.latest.changed().await;
     }
 }

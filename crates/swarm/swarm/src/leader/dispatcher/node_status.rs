@@ -8,6 +8,7 @@ use swarm_wire::pb;
 use swarm_wire::pb::node_status::State;
 use tonic::Status;
 
+use crate::anywhere::encryption;
 use crate::anywhere::rules::admit;
 use crate::ext::NodeExt;
 use crate::replica::grpc_store::store_status;
@@ -35,18 +36,19 @@ pub fn mark_ready(
     description: Option<&pb::NodeDescription>,
 ) -> Result<(), Status> {
     let stored = tx.state().nodes.get(node_id).cloned();
-    let mut node = Arc::unwrap_or_clone(stored.ok_or_else(|| Status::not_found("node not found"))?);
-    let status = pb::NodeStatus {
+    let stored = stored.ok_or_else(|| Status::not_found("node not found"))?;
+    let mut node = pb::Node::clone(&stored);
+    node.description =
+        admit(tx.state(), &node, description).map_err(Status::failed_precondition)?;
+    node.status = Some(pb::NodeStatus {
         state: State::Ready.into(),
         message: String::new(),
         addr: addr.to_string(),
-    };
-    let description = admit(tx.state(), &node, description).map_err(Status::failed_precondition)?;
-    if node.status.as_ref() == Some(&status) && node.description == description {
+    });
+    encryption::set_wait_label(tx.state(), &mut node);
+    if node == *stored {
         return Ok(());
     }
-    node.status = Some(status);
-    node.description = description;
     tx.update(node).map_err(store_status)
 }
 

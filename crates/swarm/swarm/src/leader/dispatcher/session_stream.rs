@@ -10,6 +10,7 @@ use tonic::Status;
 
 use super::directory::Subscription;
 use super::sessions::Sessions;
+use crate::anywhere::encryption;
 use crate::labels::IPV6_CLIENTS;
 use crate::replica::access;
 use crate::replica::grpc_store::ClusterStore;
@@ -123,11 +124,17 @@ impl Contents {
         if let Some(is_on) = IPV6_CLIENTS.get(&self.cluster.spec) {
             IPV6_CLIENTS.set(&mut node.spec, &is_on);
         }
+        // Without keys the node has no gossip, so no node learns where to send its packets.
+        let keys = if encryption::is_waiting(&node) {
+            Vec::new()
+        } else {
+            self.cluster.network_bootstrap_keys.clone()
+        };
         pb::SessionMessage {
             session_id: session_id.to_owned(),
             node: Some(node),
             managers: self.managers.clone(),
-            network_bootstrap_keys: self.cluster.network_bootstrap_keys.clone(),
+            network_bootstrap_keys: keys,
             root_ca: root_ca.map_or_default(|ca| ca.ca_cert.clone()),
             directory,
             wants_readiness: false,
