@@ -173,14 +173,18 @@ fn ufws_route_rules_decide_about_both_families() {
 }
 
 #[lab::test(full)]
-fn ufws_input_rules_still_decide_about_relayed_clients() {
+fn ufws_input_rules_decide_about_both_families() {
     let Some(site) = site() else { return };
     site.ufw(&[
         "logging off",
+        &format!("allow in on eth0 from {}", site.friend.addr),
         "allow in on eth0 from fd99::2",
         "--force enable",
     ]);
-    site.assert_holds([OPEN, CLOSED]);
+    if is_docker() {
+        return site.assert_holds([OPEN, OPEN]);
+    }
+    site.assert_holds([CLOSED, CLOSED]);
 }
 
 /// Announces the sender as a default router, once.
