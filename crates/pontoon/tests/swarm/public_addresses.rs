@@ -168,3 +168,27 @@ fn a_lan_with_docker_goes_on_while_a_public_node_waits() {
     wait_for_replicas(mixed_swarm::TIMEOUT, h1, "web", "3/3");
     wait_for_ping(h3, "c3", "c2");
 }
+
+#[lab::test(full)]
+fn a_private_node_that_gets_a_public_address_sends_nothing_in_the_clear() {
+    if skip_on_docker(NO_DEFAULT) {
+        return;
+    }
+    let lab = TestLab::new(&[2]);
+    let [h1, h2] = &lab.hosts();
+    h1.ok(&format!("docker swarm init --advertise-addr {}", h1.addr));
+    assert_eq!(join(h2, "eth0", h1).status, 0);
+    h1.ok("docker network create -d overlay --attachable app");
+    run(h1, "one", "--network app");
+    run(h2, "two", "--network app");
+    wait_for_ping(h2, "two", "one");
+    let _traffic = Background::start(h2, "docker exec two ping -q -i 0.02 one");
+
+    let clear = capture(h1, "", "-i eth0 'udp port 4789 and net 203.0.113.0/24'");
+    h2.ok("ip -4 addr flush dev eth0");
+    make_public(h2, &[h1]);
+    h2.ok("ip route add default dev eth0");
+    wait_for_ping(h1, "one", "two");
+    assert_eq!(packets(&clear), Vec::<String>::new());
+    lab.assert_clean();
+}

@@ -44,6 +44,10 @@ impl Controller {
             .map(|n| n.vxlan_port)
     }
 
+    pub fn vtep(&self) -> Option<IpAddr> {
+        self.0.state().host.vtep
+    }
+
     /// Sets this host's tunnel address; `None` while it shares no networks with others. Existing tunnels are changed.
     pub async fn set_vtep(&self, vtep: Option<IpAddr>) {
         match tunnel_source(self.0.kernel.as_ref(), &self.0.store, vtep).await {

@@ -27,7 +27,7 @@ const SHARED_RANGES: [Ipv4Net; 2] = [
 /// How many nodes of Docker a reason names.
 const MAX_NAMED: usize = 3;
 
-fn is_private(address: IpAddr) -> bool {
+pub fn is_private(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(v4) => {
             v4.is_private()
