@@ -119,3 +119,24 @@ fn existing_bridge_or_none_instead_of_docker0() {
     h1.start_daemon().unwrap();
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn new_rules_apply_although_containers_have_outlasted_the_restart() {
+    if skip_on_docker("its containers end with the daemon") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    run(&h1, "old", "-p 8080:80");
+    run(&h1, "other", "");
+    let other = address(&h1, "other", "bridge");
+    assert!(can_ping(&h1, "old", &other));
+    h1.stop_daemon().unwrap();
+    start_daemon(&h1, &["--ip=127.0.0.1", "--icc=false"]);
+    run(&h1, "new", "-p 8081:80");
+    assert_eq!(h1.ok("docker port new"), "80/tcp -> 127.0.0.1:8081");
+    assert!(!can_ping(&h1, "old", &other));
+    h1.ok("docker restart -t 0 old");
+    assert_eq!(h1.ok("docker port old"), "80/tcp -> 127.0.0.1:8080");
+    lab.assert_clean();
+}

@@ -21,7 +21,7 @@ use crate::desired::network_rows;
 use crate::driver::Driver;
 use crate::events::{Events, NetworkEvent};
 use crate::model::Pool;
-use crate::network::default_bridge::{default_bridge, has_options};
+use crate::network::default_bridge::{default_bridge, has_options, rule_options};
 use crate::network::held_subnets::check_not_held;
 use crate::plugin::{self, Plugins};
 use crate::ports::Ports;
@@ -102,6 +102,9 @@ impl Controller {
             // A host without eBPF has no filters to lose, and another host's policy must not stop it.
             keep_filters(&context, &networks, None).await;
         }
+        if !context.config.is_follower {
+            update_default_bridge_rules(&context).await?;
+        }
         add_networks_to_kernel(&context).await;
         if !context.config.is_follower {
             create_predefined(&context).await?;
@@ -144,6 +147,20 @@ async fn add_networks_to_kernel(context: &Context) {
             tracing::error!(owner, %error, "cannot add a stored network to the kernel");
         }
     }
+}
+
+/// Applies `ip`, `icc` and `ip-masq` to a stored default bridge, whether or not containers use it.
+async fn update_default_bridge_rules(context: &Context) -> Result<()> {
+    let Ok(stored) = context.state().resolve("bridge").cloned() else {
+        return Ok(());
+    };
+    let mut network = stored.clone();
+    network.options.extend(rule_options(&context.config));
+    if network.options == stored.options {
+        return Ok(());
+    }
+    let lock = context.network_locks.exclusive(&stored.id).await;
+    context.commit_network(&lock, Some(network)).await
 }
 
 /// Creates `bridge`, `host` and `none`. If the daemon's flags for the default bridge have changed, it is created again, unless

@@ -98,15 +98,22 @@ pub(crate) fn has_options(network: &Network, options: &CreateOptions) -> bool {
         && network.ipam.config == ipam.config
 }
 
+/// Lists the options that only concern the firewall's rules, and so can change under running containers.
+pub(crate) fn rule_options(config: &Config) -> [(String, String); 3] {
+    let options = [
+        ("enable_icc", config.bridge.icc.to_string()),
+        ("enable_ip_masquerade", config.bridge.masquerade.to_string()),
+        ("host_binding_ipv4", config.default_binding.to_string()),
+    ];
+    options.map(|(key, value)| (format!("com.docker.network.bridge.{key}"), value))
+}
+
 /// `existing` has the addresses of the bridge device, if the user has created it.
 fn options(config: &Config, existing: &[IpNet]) -> Result<CreateOptions> {
     let bridge = &config.bridge;
-    let (mtu, binding) = (config.mtu.to_string(), config.default_binding.to_string());
+    let mtu = config.mtu.to_string();
     let options = [
         ("bridge.default_bridge", "true"),
-        ("bridge.enable_icc", text(bridge.icc)),
-        ("bridge.enable_ip_masquerade", text(bridge.masquerade)),
-        ("bridge.host_binding_ipv4", &binding),
         ("bridge.name", bridge.device.as_deref().unwrap_or("docker0")),
         ("driver.mtu", &mtu),
     ];
@@ -143,7 +150,7 @@ fn options(config: &Config, existing: &[IpNet]) -> Result<CreateOptions> {
             options: None,
             config: Some(configs).filter(|c| !c.is_empty()),
         }),
-        options: Some(named.into_iter().collect()),
+        options: Some(named.into_iter().chain(rule_options(config)).collect()),
         ..CreateOptions::default()
     })
 }
@@ -220,10 +227,6 @@ fn subnet(family: &Family, existing: &[IpNet]) -> Result<Option<IPAMConfig>> {
         gateway: bridge.map(|b| b.addr()).into(),
         auxiliary_addresses: aux.map(|aux| [aux].into()),
     }))
-}
-
-fn text(on: bool) -> &'static str {
-    if on { "true" } else { "false" }
 }
 
 #[cfg(test)]
