@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use cnm::resolvers::{Ports, RESOLVER, Resolver};
 use dns::{Dial, SYSTEMD_STUB, Upstream};
-use netstate::{Ns, OwnedTable, netns_cookie, run_in_netns};
+use netstate::{
+    HostInterface, Ns, OwnedTable, host_interfaces, netns_cookie, route_to, run_in_netns,
+};
 use parking_lot::Mutex;
 use rustix::net::netdevice::name_to_index;
 use socket2::{Domain, Socket, Type};
@@ -113,7 +115,7 @@ impl Dialer {
     }
 }
 
-/// Fails unless the routes and the firewall of the calling thread's namespace let a query out from the address `source`.
+/// Fails unless the routes and the firewall of the calling thread's namespace let a query out by the link with the address `source`.
 ///
 /// It sends an empty datagram to an address for documentation, with a TTL that ends at the host.
 fn check_default_route(source: IpAddr) -> io::Result<()> {
@@ -123,7 +125,13 @@ fn check_default_route(source: IpAddr) -> io::Result<()> {
         Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x53).into()
     };
     let socket: Socket = dns::connect((server, 53).into(), Type::DGRAM, None)?;
-    if socket.local_addr()?.as_socket().map(|own| own.ip()) != Some(source) {
+    let link = route_to(server)?.and_then(|route| route.link);
+    let has_source = |interface: &HostInterface| {
+        let mut addresses = interface.addresses.iter();
+        addresses.any(|address| address.prefix.addr() == source)
+    };
+    let own_link = host_interfaces()?.into_iter().find(has_source);
+    if own_link.is_none_or(|own| Some(own.name) != link) {
         return Err(io::Error::other("the container has a route of its own"));
     }
     if source.is_ipv4() {

@@ -165,6 +165,12 @@ fn lookups_obey_a_containers_kill_switch() {
         h1.ok("docker network create net");
         for (name, label, kill_switch, leaks) in [
             ("route", "", "ip route del default", false),
+            (
+                "bare-vpn",
+                "",
+                "sh -c 'ip tuntap add tun0 mode tun && ip link set tun0 up && ip route add 128.0.0.0/1 dev tun0'",
+                false,
+            ),
             ("wall", "", "iptables -A OUTPUT -o eth0 -j DROP", false),
             (
                 "exempt",
