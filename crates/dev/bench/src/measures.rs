@@ -273,4 +273,6 @@ pub const MEASURES: &[Measure] = &[
         .against(&[Other::Ours("no policy", |w| balance::throughput(w, Route::Overlay))]),
     measure("1,000 rules and flows, new connections", "1/s", AtLeast(0.9), 9, |w| balance::connections(w, Route::Filtered, 1))
         .against(&[Other::Ours("no policy", |w| balance::connections(w, Route::Overlay, 1))]),
+    // This leaves h1 with a firewall.
+    measure("behind a firewall, new connections", "1/s", AtLeast(1.0), 200, web::connections_behind_firewall),
 ];

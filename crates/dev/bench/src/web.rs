@@ -34,6 +34,16 @@ pub fn connections(world: &World) -> Result<f64> {
     })
 }
 
+/// Like [`connections`], on a host with an input rule. Pontoon's ports stay behind such rules until the daemon restarts.
+pub fn connections_behind_firewall(world: &World) -> Result<f64> {
+    if world.web_server.get().is_none() {
+        let rules = "table ip host { chain input { type filter hook input priority 0; tcp dport 1 drop; }; }";
+        let loaded = world.h1.exec(&["nft", rules])?;
+        ensure!(loaded.status == 0, "nft has failed: {}", loaded.stderr);
+    }
+    connections(world)
+}
+
 pub fn requests(world: &World) -> Result<f64> {
     const TURNS: u32 = 60;
     rate(world, TURNS, |server| {

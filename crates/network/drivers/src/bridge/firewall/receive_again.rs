@@ -7,7 +7,7 @@ use netstate::nft::{BaseKind, Field, Hook, Set, Statement, Type, Value};
 use netstate::{NOTE_LINK_MARK, RECEIVE_AGAIN_MARK, Row};
 
 use super::chains::is_to_host;
-use crate::nftables::{DROP, IpTable, base, differs, equals, in_set};
+use crate::nftables::{DROP, IpTable, base, differs, equals, in_set, not_in_set};
 
 /// Before all rules, and before fragments are reassembled.
 pub(super) const FIRST: i32 = -450;
@@ -15,6 +15,8 @@ pub(super) const FIRST: i32 = -450;
 pub(super) const LAST: i32 = 300;
 /// The source MAC of each client, which the copy of its packet has lost. nft 1.0.6 cannot load a longer key.
 const SENDERS: &str = "senders";
+/// The clients whose entry was replaced within a second. A deleted entry slows each lookup of its key until the kernel collects it.
+const RECENT_SENDERS: &str = "recent_senders";
 /// The addresses of the fragments that were copied.
 const FRAGMENTED: &str = "fragmented";
 const REMEMBERED_SECONDS: u32 = 10;
@@ -34,13 +36,22 @@ pub(super) fn connection(table: &IpTable) -> (Vec<Field>, Vec<Type>) {
 
 /// Returns the rules that send a copy of the packet back. They need [`rows`] in their table.
 pub(super) fn send_back(table: &IpTable) -> Vec<Vec<Statement>> {
-    let remember_mac = vec![
+    let sender = vec![table.saddr, Field::EtherSaddr];
+    let forget_former_mac = vec![
         Statement::FromEthernet,
+        not_in_set(&sender, RECENT_SENDERS),
         Statement::ForgetEntry {
             key: vec![table.saddr],
             data: Field::EtherSaddr,
             map: SENDERS.into(),
         },
+        Statement::Remember {
+            key: sender,
+            set: RECENT_SENDERS.into(),
+        },
+    ];
+    let remember_mac = vec![
+        Statement::FromEthernet,
         Statement::RememberEntry {
             key: vec![table.saddr],
             data: Field::EtherSaddr,
@@ -57,7 +68,7 @@ pub(super) fn send_back(table: &IpTable) -> Vec<Vec<Statement>> {
         Statement::SetMetaMark(RECEIVE_AGAIN_MARK),
         Statement::Dup(localhost),
     ];
-    vec![remember_mac, copy]
+    vec![forget_former_mac, remember_mac, copy]
 }
 
 /// Returns the rows that make a returned packet look like the original.
@@ -78,6 +89,7 @@ pub(super) fn rows(table: &IpTable, host: &Host) -> Vec<Row> {
     ];
     let mut rows = vec![
         Row::ReceiveAgain,
+        table.dynamic_set(RECENT_SENDERS, vec![table.address, Type::Mac], 1),
         Row::NftSet(Set {
             table: table.table.clone(),
             name: SENDERS.into(),
