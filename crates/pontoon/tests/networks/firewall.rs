@@ -111,6 +111,15 @@ fn input_rules_apply_to_published_ports() {
     h1.ok("nft insert rule inet admin input iifname eth0 tcp dport 8181 accept");
     assert!(reaches(&h2, &port));
     assert_eq!(h1.sh("docker create -p 8181:80 busybox true").stderr, "");
+    swarm_init(&h1);
+    let warnings = h1
+        .sh("docker service create -d -p 8183:80/udp busybox sleep 1d")
+        .stderr;
+    assert!(
+        warnings.contains("input udp dport 8183 accept"),
+        "{warnings}"
+    );
+    h1.ok("docker swarm leave --force");
     // Forward rules see the client's link, and the rules hold without the daemon.
     h1.kill_daemon().unwrap();
     assert!(reaches(&h2, &port));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ipnet::Ipv6Net;
 
 use super::iptables::{drops_by_default, is_catch_all, rules};
-use crate::nftables::input_firewall::{InputFilters, InputFirewall};
+use crate::nftables::input_firewall::{InputFilters, InputFirewall, is_ufws_chain};
 use crate::relay_probes::RELAY_PROBES;
 
 const FORWARD: &str = "FORWARD";
@@ -59,11 +59,14 @@ impl DroppingChains {
 pub fn input_filters(listing: &str, v6: bool) -> InputFilters {
     let mut filters = InputFilters::default();
     if listing.lines().any(|line| line == "-P INPUT DROP") || may_drop(listing, "INPUT") {
-        let is_ufw = listing.lines().any(|line| line.starts_with("-N ufw"));
+        let is_ufw = listing
+            .lines()
+            .filter_map(|line| line.strip_prefix("-N "))
+            .any(is_ufws_chain);
         let firewall = if is_ufw {
             InputFirewall::Ufw
         } else {
-            InputFirewall::Iptables
+            InputFirewall::IptablesLegacy
         };
         filters.add_firewall(firewall, v6);
         filters.has_ipv4_rules = !v6;

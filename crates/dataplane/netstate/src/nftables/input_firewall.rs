@@ -10,6 +10,7 @@ pub enum InputFirewall {
     /// With the family, table and name of the chain.
     Nftables(String),
     Iptables,
+    IptablesLegacy,
 }
 
 impl InputFirewall {
@@ -17,7 +18,7 @@ impl InputFirewall {
         let table = &chain.table;
         if table.name == "firewalld" {
             Self::Firewalld
-        } else if neighbours.iter().any(|other| other.name.starts_with("ufw")) {
+        } else if neighbours.iter().any(|other| is_ufws_chain(&other.name)) {
             Self::Ufw
         } else if table.name == "filter" && chain.name == "INPUT" {
             Self::Iptables
@@ -35,6 +36,7 @@ impl InputFirewall {
                 format!("{first}{separator}{last}")
             }
         };
+        let accept = format!("-I INPUT -p {protocol} --dport {} -j ACCEPT", range(':'));
         match self {
             Self::Ufw => format!("ufw allow {}/{protocol}", range(':')),
             Self::Firewalld => format!(
@@ -46,12 +48,15 @@ impl InputFirewall {
                 chain.escape_debug(),
                 range('-')
             ),
-            Self::Iptables => format!(
-                "iptables -I INPUT -p {protocol} --dport {} -j ACCEPT",
-                range(':')
-            ),
+            Self::Iptables => format!("iptables {accept}"),
+            Self::IptablesLegacy => format!("iptables-legacy {accept}"),
         }
     }
+}
+
+/// Only these of its chains are gone after `ufw disable`.
+pub(crate) fn is_ufws_chain(name: &str) -> bool {
+    matches!(name, "ufw-user-input" | "ufw6-user-input")
 }
 
 /// What the host's own firewall does at the input hook.

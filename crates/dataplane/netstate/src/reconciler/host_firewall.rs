@@ -50,7 +50,9 @@ impl Reconciler {
             .into_iter()
             .filter(|v6| legacy[usize::from(*v6)])
         {
-            filters.input.add_firewall(InputFirewall::Iptables, v6);
+            filters
+                .input
+                .add_firewall(InputFirewall::IptablesLegacy, v6);
         }
         if let Some(keeper) = &self.host_firewall {
             let of_iptables = keeper.lacking_ipv6(filters.filters_ipv6);

@@ -141,7 +141,7 @@ impl Cluster {
                 .ok()
                 .filter(|number| *number > 0)?;
             Some(cnm::model::Publish {
-                protocol: port.protocol().as_str_name().to_lowercase(),
+                protocol: convert::PROTOCOL.word(port.protocol),
                 target: number,
                 count: 1,
                 host_ip: String::new(),

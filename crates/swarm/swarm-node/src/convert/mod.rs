@@ -19,7 +19,7 @@ mod task;
 pub use cluster::{cluster_info, cluster_json, cluster_spec_pb};
 pub use container::container_spec_json;
 pub use defaults::insert_defaults;
-pub use enums::{NODE_AVAILABILITY, NODE_STATE, Names, TASK_STATE};
+pub use enums::{NODE_AVAILABILITY, NODE_STATE, Names, PROTOCOL, TASK_STATE};
 pub use network::{inspect_json, is_placeholder, network_spec_pb, swarm_network};
 pub use node::{node_json, node_spec_pb};
 pub use privileges::security_options;
