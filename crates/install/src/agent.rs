@@ -22,7 +22,7 @@ use crate::run::{call, is_installed};
 
 struct Agent {
     manual: Manual,
-    /// The release's runc, unless the host has it already.
+    /// The runc of the release, unless the host has it already.
     runc: Option<Vec<u8>>,
     mesh_settings: fn() -> Result<MeshSettings>,
     journal: Journal,

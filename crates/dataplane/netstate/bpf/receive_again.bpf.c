@@ -69,7 +69,7 @@ SEC("classifier") int ip_again(struct __sk_buff *skb)
 	}
 	if (skb->mark != AGAIN && skb->mark != NOTE)
 		return TC_ACT_UNSPEC;
-	// New fragments of an IPv4 packet know its link.
+	// The fragments of an IPv4 copy keep its incoming link, so they need no note.
 	if (skb->protocol == bpf_htons(ETH_P_IP)) {
 		allow_fragments(skb);
 		return deliver(skb, skb->ingress_ifindex);

@@ -30,7 +30,7 @@ pub struct Config {
     pub host_gateway: Vec<IpAddr>,
     pub firewall: Firewall,
     pub default_binding: IpAddr,
-    /// The same for the ports of services.
+    /// The address of a service's port that is not bound to one.
     pub ingress_binding: IpAddr,
     /// Let packets between hosts take the [fast path](netstate::Row::FastPath) (`--fast-path`).
     pub fast_path: bool,

@@ -331,7 +331,7 @@ pub struct Host {
     pub docker_esp: bool,
     /// Host address of ports that are published without one.
     pub default_binding: IpAddr,
-    /// The same for the routing mesh.
+    /// The address at which the routing mesh publishes a port that is not bound to one.
     pub ingress_binding: IpAddr,
     /// Whether a process forwards connections to published ports that the kernel does not translate.
     pub port_relay: bool,

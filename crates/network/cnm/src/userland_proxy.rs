@@ -45,7 +45,7 @@ pub struct RelayedPort {
     /// A client has to pass the host's IPv4 input rules, because these have no counterpart for IPv6.
     #[serde(default)]
     pub must_pass_ipv4_input_rules: bool,
-    /// The same for the forward rules.
+    /// A client has to pass the host's IPv4 forward rules, because these have no counterpart for IPv6.
     #[serde(default)]
     pub must_pass_ipv4_forward_rules: bool,
 }

@@ -115,7 +115,7 @@ impl Dialer {
     }
 }
 
-/// Fails unless the routes and the firewall of the calling thread's namespace let a query out by the link with the address `source`.
+/// Fails unless the routes and the firewall of the calling thread's namespace let a query out from the address `source`, by its link.
 ///
 /// It sends an empty datagram to an address for documentation, with a TTL that ends at the host.
 fn check_default_route(source: IpAddr) -> io::Result<()> {
@@ -131,7 +131,9 @@ fn check_default_route(source: IpAddr) -> io::Result<()> {
         addresses.any(|address| address.prefix.addr() == source)
     };
     let own_link = host_interfaces()?.into_iter().find(has_source);
-    if own_link.is_none_or(|own| Some(own.name) != link) {
+    let chosen_source = socket.local_addr()?.as_socket().map(|own| own.ip());
+    // A route by a link without an address borrows the source of another link.
+    if chosen_source != Some(source) || own_link.is_none_or(|own| Some(own.name) != link) {
         return Err(io::Error::other("the container has a route of its own"));
     }
     if source.is_ipv4() {

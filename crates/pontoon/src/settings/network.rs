@@ -160,7 +160,7 @@ pub fn publish_address(options: &Options) -> Result<IpAddr> {
         .with_context(|| format!("invalid --ip \"{text}\""))
 }
 
-/// Parses the same for the ports of services (`--ingress-ip`).
+/// Parses the default address of services' ports (`--ingress-ip`).
 pub fn ingress_address(options: &Options) -> Result<IpAddr> {
     let Some(text) = options.non_empty("ingress-ip") else {
         return publish_address(options);

@@ -7,7 +7,8 @@ use lab::Host;
 use crate::common::background::Background;
 use crate::common::container::run;
 use crate::common::{
-    Shell as _, TestLab, binary, connect, eventually_eq, skip_on_docker, start_daemon, wait_until,
+    Shell as _, TestLab, binary, connect, eventually_eq, is_docker, skip_on_docker, start_daemon,
+    wait_until,
 };
 use crate::host_programs::{start_with_programs, unpacked, write_script};
 
@@ -70,6 +71,12 @@ fn firewalld_lets_routed_packets_reach_containers_and_keeps_runtime_rules() {
     h2.ok(&format!("ip route add 10.90.0.0/16 via {}", h1.addr));
     create("nat", 1);
     let published = format!("{} 8081", h1.addr);
+    if !is_docker() {
+        assert_eq!(connect(&h2, &published), "");
+        let warning = h1.sh("docker create -p 8081:80 busybox true").stderr;
+        let (_, command) = warning.split_once("run: ").expect(&warning);
+        h1.ok(&format!("export PATH={}:$PATH; {command}", bin.display()));
+    }
     answers("nat", &published);
 
     create("routed", 2);
@@ -79,7 +86,7 @@ fn firewalld_lets_routed_packets_reach_containers_and_keeps_runtime_rules() {
             .unwrap()
             .contains("would discard runtime rules")
     });
-    assert_eq!(firewall_cmd("--zone=public --list-ports"), "2377/tcp");
+    assert!(firewall_cmd("--zone=public --list-ports").contains("2377/tcp"));
     firewall_cmd("--permanent --add-port=2377/tcp");
     answers("routed", "10.90.2.2 80");
     answers("nat-unprotected", "10.90.3.2 81");

@@ -65,7 +65,7 @@ pub struct LocalNode {
     pub inspected_nodes: tokio::sync::Mutex<VecDeque<Arc<pb::Node>>>,
     /// The nodes whose changes this manager has not been able to write to the index.
     pub outdated_in_index: Mutex<BTreeSet<String>>,
-    /// By image id: a node that has the image, while this manager fetches it.
+    /// A node that has an image, by the id of each image that this manager is fetching.
     pub image_holders: Mutex<BTreeMap<String, String>>,
     membership: Mutex<Membership>,
 }

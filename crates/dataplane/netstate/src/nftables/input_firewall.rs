@@ -7,7 +7,7 @@ use crate::row::nft::Chain;
 pub enum InputFirewall {
     Ufw,
     Firewalld,
-    /// With the family, table and name of the chain.
+    /// Has the family, table and name of the chain.
     Nftables(String),
     Iptables,
     IptablesLegacy,
@@ -39,10 +39,11 @@ impl InputFirewall {
         let accept = format!("-I INPUT -p {protocol} --dport {} -j ACCEPT", range(':'));
         match self {
             Self::Ufw => format!("ufw allow {}/{protocol}", range(':')),
-            Self::Firewalld => format!(
-                "firewall-cmd --permanent --add-port={}/{protocol} && firewall-cmd --reload",
-                range('-')
-            ),
+            // A reload would discard the user's runtime rules.
+            Self::Firewalld => {
+                let add = format!("firewall-cmd --add-port={}/{protocol}", range('-'));
+                format!("{add} && {add} --permanent")
+            }
             Self::Nftables(chain) => format!(
                 "nft insert rule {} {protocol} dport {} accept",
                 chain.escape_debug(),
@@ -54,7 +55,7 @@ impl InputFirewall {
     }
 }
 
-/// Only these of its chains are gone after `ufw disable`.
+/// Whether the chain shows that ufw is on. `ufw disable` leaves others of its chains behind.
 pub(crate) fn is_ufws_chain(name: &str) -> bool {
     matches!(name, "ufw-user-input" | "ufw6-user-input")
 }

@@ -44,7 +44,7 @@ impl RoutedFlows {
     }
 }
 
-/// With the value `host`, a self-managed container's lookups are made from the host.
+/// The label `pontoon.dns`. With the value `host`, a self-managed container's lookups are made from the host.
 const DNS_LABEL: &str = "pontoon.dns";
 
 /// A container's settings for its sandbox.

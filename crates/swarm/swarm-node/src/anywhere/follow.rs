@@ -10,6 +10,7 @@ use engine_types::Result;
 use netstate::NetState;
 use peer_gossip::PeerGossip;
 use stand_in::StandIn;
+use swarm::anywhere::encryption::is_private;
 use swarm::anywhere::{Directory, MAX_PUBLIC, Phase, Report, Switch};
 use swarm::ca::Identity;
 use tokio::net::TcpSocket;
@@ -452,6 +453,12 @@ impl Anywhere {
         match (in_tunnel, &state.host) {
             (Some(address), _) if moves => self.networks.set_vtep_in_tunnel(address, NETNS).await,
             (None, Some((addresses, followed))) => {
+                let was_private = self.networks.vtep().is_some_and(is_private);
+                // Gossip brings the peers back, once the managers let this node send from its public address.
+                if was_private && !is_private(addresses.data_path) {
+                    self.stand_in.stop_following().await;
+                    self.networks.translate_vteps(|_| None).await;
+                }
                 vtep::set_on_host(&self.networks, addresses, followed).await
             }
             _ => {}

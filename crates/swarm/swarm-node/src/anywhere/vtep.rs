@@ -4,20 +4,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use swarm::anywhere::Directory;
-use swarm::anywhere::encryption::is_private;
 use tunnel::device::is_inside;
 
 use crate::addresses::{Addresses, Chooser, Followed};
 
 pub async fn set_on_host(networks: &cnm::Controller, addresses: &Addresses, followed: &Followed) {
     let vtep = addresses.data_path;
-    // Gossip brings the peers back, once the managers let this node send from its new address.
-    if networks
-        .vtep()
-        .is_some_and(|old| is_private(old) && !is_private(vtep))
-    {
-        networks.translate_vteps(|_| None).await;
-    }
     if vtep != addresses.local {
         return networks.set_vtep(Some(vtep)).await;
     }
