@@ -138,7 +138,8 @@ impl Prober {
     }
 
     pub fn send(&self, probe: &StrangerProbe, uplink: Uplink) -> io::Result<()> {
-        let (from, to) = (probe.client.octets(), uplink.address.octets());
+        let from = probe.client.octets();
+        let to = uplink.address.octets();
         let ip = PacketBuilder::ethernet2([0; 6], [0; 6]).ipv4(from, to, probe.hook.ttl());
         let mut frame = Vec::new();
         let written = if probe.is_udp {

@@ -52,8 +52,10 @@ pub(super) async fn pull(
     let target = target(request.uri());
     let secret = secret(&request);
     let response = local.answer(request).await;
-    let image = params.optional("fromImage");
-    let Some(image) = image.filter(|_| response.status().is_success()) else {
+    if !response.status().is_success() {
+        return Ok(response);
+    }
+    let Some(image) = params.optional("fromImage") else {
         return Ok(response);
     };
     let mut engines = api.backend.cluster.engines()?;
@@ -74,14 +76,19 @@ pub(super) async fn pull(
         match &line {
             Some(line) if line.get("error").is_some() => ended = None,
             Some(_) => {}
-            // This fails if the client has gone.
-            None => drop(ended.take().map(|ended| ended.send(()))),
+            None => {
+                if let Some(ended) = ended.take() {
+                    // This fails if the client has gone.
+                    let _ = ended.send(());
+                }
+            }
         }
         std::future::ready(line)
     });
     let has_ended = has_ended.shared();
     let others = engines.into_iter().map(|node| {
-        let (pull, has_ended) = (pull.clone(), has_ended.clone());
+        let pull = pull.clone();
+        let has_ended = has_ended.clone();
         async move {
             if pull.secret.is_some() {
                 has_ended.await.ok()?;
@@ -108,7 +115,8 @@ impl Pull {
         let Some(secret) = &self.secret else {
             return self.pull_on(node, "").await;
         };
-        let (engine, cluster) = (&self.api.backend.engine, &self.api.backend.cluster);
+        let engine = &self.api.backend.engine;
+        let cluster = &self.api.backend.cluster;
         let repository = &self.reference.repository;
         let name = self.reference.to_string();
         // Without a tag, the request is for all tags.

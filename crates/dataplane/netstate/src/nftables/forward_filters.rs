@@ -28,7 +28,7 @@ const IPV6_DESTINATION: u32 = 24;
 /// The rules of these tables are not about published ports.
 const OTHER_TABLES: [&str; 2] = ["firewalld", "libvirt_network"];
 
-/// What the host's own firewall does at the forward hook, and at the input hook.
+/// A summary of the host's own forward and input rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostFilters {
     /// A rule may drop IPv6 packets.

@@ -60,7 +60,7 @@ pub(crate) fn is_ufws_chain(name: &str) -> bool {
     matches!(name, "ufw-user-input" | "ufw6-user-input")
 }
 
-/// What the host's own firewall does at the input hook.
+/// A summary of the host's own input rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InputFilters {
     /// The firewall that may drop IPv4 packets.

@@ -39,7 +39,10 @@ impl Controller {
             (host.firewall.host_policy, default)
         };
         let ranges = ports.iter().filter_map(|port| {
-            let (first, _) = port.host.filter(|_| port.is_exact())?;
+            if !port.is_exact() {
+                return None;
+            }
+            let (first, _) = port.host?;
             let last = first.saturating_add(port.count - 1);
             let at = port.host_ip.parse().unwrap_or(default);
             Some((at, (port.protocol.clone(), first, last)))
