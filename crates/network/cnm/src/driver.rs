@@ -335,6 +335,8 @@ pub struct Host {
     pub ingress_binding: IpAddr,
     /// Whether a process forwards connections to published ports that the kernel does not translate.
     pub port_relay: bool,
+    /// Whether the networks are another engine's, which has neither our routing mesh nor our relay.
+    pub is_plugin: bool,
 }
 
 impl Host {
@@ -364,6 +366,9 @@ pub struct Firewall {
     pub accept_mark: Option<(u32, u32)>,
     /// The host's own input rules decide who reaches published ports (`--firewall-policy=host`).
     pub host_policy: bool,
+    /// The administrator has named that policy, so it holds from the first input rule on, before the daemon notices it.
+    #[serde(default)]
+    pub expects_input_rules: bool,
     /// Overlay networks also take VXLAN packets from addresses that no host advertises (`--vxlan-senders=any`).
     pub any_vxlan_sender: bool,
 }
@@ -385,6 +390,7 @@ impl Default for Firewall {
             direct: false,
             accept_mark: None,
             host_policy: false,
+            expects_input_rules: false,
             any_vxlan_sender: false,
         }
     }

@@ -42,7 +42,7 @@ pub fn command() -> Command {
         .long_about(
             "Return to Docker's ports and protocols.\n\n\
              First open 7946/tcp, 7946/udp and 4789/udp between all nodes, and 4500/udp for \
-             encrypted networks. Other networks are no longer encrypted. No task is replaced. \
+             encrypted networks. This ends the encryption of all other networks. No task is replaced. \
              A swarm with a public address needs pontoon swarm encryption off instead.",
         )
         .arg(force.help("Go on even if that cuts nodes off, such as those behind NAT"));

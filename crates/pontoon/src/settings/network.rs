@@ -127,6 +127,7 @@ pub fn firewall(options: &Options) -> Result<Firewall> {
             Some("always") => false,
             Some(other) => bail!("invalid --firewall-policy \"{other}\": want always or host"),
         },
+        expects_input_rules: options.value("firewall-policy").as_deref() == Some("host"),
         any_vxlan_sender: match options.value("vxlan-senders").as_deref() {
             None | Some("known") => false,
             Some("any") => true,

@@ -314,6 +314,7 @@ fn containers_run_with_the_releases_runc_if_the_hosts_has_known_escapes() {
     let findings = machine.sh("pontoon doctor").stdout;
     assert!(!findings.contains("CVE"), "{findings}");
     machine.ok("pontoon install --undo && test ! -e /usr/local/libexec/pontoon");
+    lab.assert_clean();
 }
 
 #[lab::test(full)]

@@ -34,6 +34,22 @@ impl std::fmt::Display for NotFound {
 
 impl std::error::Error for NotFound {}
 
+/// A path that the daemon does not serve.
+#[derive(Debug)]
+pub struct NoRoute(String);
+
+impl std::fmt::Display for NoRoute {
+    fn fmt(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {
+        let path = &self.0;
+        write!(
+            f,
+            "the daemon has no {path}: it is not a pontoon daemon, or an older one"
+        )
+    }
+}
+
+impl std::error::Error for NoRoute {}
+
 /// Returns the address of this host's daemon. Beside Docker, Pontoon has a socket of its own.
 pub fn local_daemon() -> String {
     if std::path::Path::new(OWN_SOCKET).exists() {
@@ -171,9 +187,7 @@ fn refusal(path: &str, status: StatusCode, body: &[u8]) -> anyhow::Error {
     let error: ErrorResponse = serde_json::from_slice(body).unwrap_or_default();
     match error.message.as_deref() {
         // Docker's answer for an unknown route; an unknown container is a 404, too.
-        Some("page not found") => {
-            anyhow!("the daemon has no {path}: it is not a pontoon daemon, or an older one")
-        }
+        Some("page not found") => NoRoute(path.into()).into(),
         Some(message) if status == 404 => NotFound(message.into()).into(),
         Some(message) => anyhow!("{message}"),
         None => anyhow!("the daemon answered with status {}", status.as_u16()),

@@ -56,10 +56,14 @@ impl Controller {
         } else {
             ("The host's", "run")
         };
-        let closed = self.closed(ranges).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot find out whether the firewall closes a published port");
-            Vec::new()
-        });
+        let closed = match self.closed(ranges).await {
+            Ok(closed) => closed,
+            Err(error) => {
+                return vec![format!(
+                    "{place} firewall may close the published ports. The check has failed: {error}"
+                )];
+            }
+        };
         let warning = |ClosedPort {
                            port,
                            opening_command,

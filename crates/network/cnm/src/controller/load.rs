@@ -50,6 +50,7 @@ pub(super) fn load_state(
             default_binding: config.default_binding,
             ingress_binding: config.ingress_binding,
             port_relay: config.port_relay.is_some(),
+            is_plugin: config.plugin_table.is_some(),
         },
         zone: config.zone().to_owned(),
         hostname: host_name(),

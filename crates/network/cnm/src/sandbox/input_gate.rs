@@ -44,7 +44,8 @@ pub(crate) async fn update_gate(context: &Context) -> Result<()> {
     let input = filters.map_err(Error::system)?.input;
     for v6 in [false, true] {
         let family = usize::from(v6);
-        if gates[family] || input.firewall(v6).is_none() || !firewall.is_on(v6) {
+        let is_needed = firewall.expects_input_rules || input.firewall(v6).is_some();
+        if gates[family] || !is_needed || !firewall.is_on(v6) {
             continue;
         }
         let has_ebpf = context.kernel.has_fast_path();

@@ -80,6 +80,7 @@ fn host() -> Host {
         bridge_chains: true,
         unsupported: netstate::nft::Unsupported::default(),
         port_relay: false,
+        is_plugin: false,
         default_binding: ip("0.0.0.0"),
         ingress_binding: ip("0.0.0.0"),
     }

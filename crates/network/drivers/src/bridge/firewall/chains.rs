@@ -32,6 +32,9 @@ pub(super) fn rows(table: &IpTable, host: &Host) -> Vec<Row> {
     let mut rows = vec![Row::NftTable(table.table.clone())];
     rows.extend(sets::definitions(table));
     rows.extend(local_tasks::maps(table));
+    if !host.is_plugin {
+        rows.push(sets::ingress(table));
+    }
 
     let filter = |hook, priority| base(BaseKind::Filter, hook, priority);
     let nat = |hook, priority| base(BaseKind::Nat, hook, priority);
@@ -50,12 +53,12 @@ pub(super) fn rows(table: &IpTable, host: &Host) -> Vec<Row> {
     }
     let from_host = nat(Hook::Output, priority::DSTNAT);
     rows.extend(table.base_chain("output", from_host, translate_published(table, host)));
-    rows.extend(table.chain(TO_HOST, find_port(table)));
+    rows.extend(table.chain(TO_HOST, find_port(table, host)));
     rows.extend(table.chain(PUBLISHED, accept_published(table)));
     let forward = filter(Hook::Forward, priority::FILTER);
     rows.extend(table.base_chain(FORWARD, forward, filter_forwarded(table, firewall)));
     let after_routing = nat(Hook::Postrouting, priority::SRCNAT);
-    rows.extend(table.base_chain("postrouting", after_routing, replace_source(table)));
+    rows.extend(table.base_chain("postrouting", after_routing, replace_source(table, host)));
     rows
 }
 
@@ -123,12 +126,12 @@ pub(super) fn is_to_host(table: &IpTable, host: &Host) -> Statement {
     }
 }
 
-fn find_port(table: &IpTable) -> Vec<Vec<Statement>> {
+fn find_port(table: &IpTable, host: &Host) -> Vec<Vec<Statement>> {
     let mut rules = Vec::new();
     for map in PortMap::ALL {
         // This map leads the ports of services to the ingress sandbox.
         if matches!(map, PortMap::AtAnyAddress) {
-            rules.push(local_tasks::translate(table));
+            rules.push(local_tasks::translate(table, host));
         }
         rules.push(vec![map.translate(table)]);
     }
@@ -201,11 +204,11 @@ pub(super) fn accept_probes() -> Vec<Statement> {
 }
 
 /// Replaces source addresses that the other side could not answer.
-fn replace_source(table: &IpTable) -> Vec<Vec<Statement>> {
+fn replace_source(table: &IpTable, host: &Host) -> Vec<Vec<Statement>> {
     let to_bridge = || in_set(&[Field::OifName], BRIDGES);
     let to_outside = || not_in_set(&[Field::OifName], BRIDGES);
     let mut rules = Vec::new();
-    if !table.v6 {
+    if !table.v6 && !host.is_plugin {
         rules.push(vec![
             in_subnet(table.saddr, cnm::RELAY_SOURCES.into()),
             to_bridge(),

@@ -12,6 +12,7 @@
 
 use std::net::IpAddr;
 
+use cnm::driver::Host;
 use netstate::Row;
 use netstate::nft::{Distribution, Field, Statement, Type, Value, Verdict};
 
@@ -32,16 +33,19 @@ pub(super) fn maps(table: &IpTable) -> [Row; 2] {
 
 /// Clients in containers and on the loopback address need the sandbox, which replaces their address: otherwise a task could not reach
 /// itself. So do clients whose network overlaps the ingress network, because one of them may have the task's own address.
-pub(super) fn translate(table: &IpTable) -> Vec<Statement> {
-    vec![
+pub(super) fn translate(table: &IpTable, host: &Host) -> Vec<Statement> {
+    let mut rule = vec![
         not_in_set(&[Field::IifName], BRIDGES),
         not_in_subnet(table.saddr, table.loopback),
-        not_in_set(&[table.saddr], INGRESS),
-        Statement::Vmap {
-            key: vec![Field::L4Proto, Field::ThDport],
-            map: SERVICES.into(),
-        },
-    ]
+    ];
+    if !host.is_plugin {
+        rule.push(not_in_set(&[table.saddr], INGRESS));
+    }
+    rule.push(Statement::Vmap {
+        key: vec![Field::L4Proto, Field::ThDport],
+        map: SERVICES.into(),
+    });
+    rule
 }
 
 /// `tasks` have one IP family. `total` also counts those on other nodes.

@@ -49,6 +49,10 @@ pub(super) fn flannel(table: &IpTable) -> Row {
     table.interval_set(FLANNEL, vec![Type::Ifname, table.address, table.address])
 }
 
+pub(super) fn ingress(table: &IpTable) -> Row {
+    table.interval_set(INGRESS, vec![table.address])
+}
+
 pub(super) fn definitions(table: &IpTable) -> Vec<Row> {
     let interface = || vec![Type::Ifname];
     let interfaces = || vec![Type::Ifname, Type::Ifname];
@@ -64,7 +68,6 @@ pub(super) fn definitions(table: &IpTable) -> Vec<Row> {
         table.set(UNPROTECTED, interface()),
         table.interval_set(HAIRPIN, [address(), address()].concat()),
         table.set(CONCEALED, address()),
-        table.interval_set(INGRESS, address()),
         table.interval_set(MASQUERADE, address()),
         table.interval_map(SNAT, address(), address()),
         table.set(LINKS, [address(), port()].concat()),
