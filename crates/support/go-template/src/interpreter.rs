@@ -2,21 +2,27 @@
 
 use std::mem;
 
+use crate::budget::Budget;
 use crate::dialect::Dialect;
 use crate::error::Result;
-use crate::limits::{MAX_DEPTH, MAX_WORK, STEP};
+use crate::limits::{MAX_DEPTH, STEP};
 use crate::output::Output;
-use crate::tree::{Action, Branch, Call, Expression, Node, Template};
+use crate::tree::{Action, Arm, Branch, Call, Expression, Node, Template};
 use crate::value::Value;
 use crate::{builtins, docker};
 
-pub(crate) fn run(template: &Template<'_>, dialect: Dialect<'_>, data: &Value) -> Result<String> {
+pub(crate) fn run(
+    template: &Template<'_>,
+    dialect: Dialect<'_>,
+    data: &Value,
+    budget: &mut Budget,
+) -> Result<String> {
     let mut interpreter = Interpreter {
         template,
         dialect,
         variables: vec![data.clone()],
         output: Output::default(),
-        work: 0,
+        budget,
         depth: 0,
     };
     interpreter.list(&template.body, data)?;
@@ -36,17 +42,13 @@ struct Interpreter<'a> {
     /// The variables of the template that is running.
     variables: Vec<Value>,
     output: Output,
-    work: usize,
+    budget: &'a mut Budget,
     depth: usize,
 }
 
 impl Interpreter<'_> {
     fn spend(&mut self, work: usize) -> Result<()> {
-        self.work += work;
-        if self.work > MAX_WORK {
-            return Err("too much work: too many steps, or too much text in functions".into());
-        }
-        Ok(())
+        self.budget.spend_work(work)
     }
 
     fn list(&mut self, nodes: &[Node<'_>], dot: &Value) -> Result<Flow> {
@@ -67,6 +69,7 @@ impl Interpreter<'_> {
     }
 
     fn node(&mut self, node: &Node<'_>, dot: &Value) -> Result<Flow> {
+        let before = self.output.bytes();
         match node {
             Node::Text(text) => self.output.push(text)?,
             Node::Action(action) => match self.action(action, dot)? {
@@ -83,10 +86,12 @@ impl Interpreter<'_> {
                 let variables = mem::replace(&mut self.variables, vec![data.clone()]);
                 self.list(body, &data)?;
                 self.variables = variables;
+                return Ok(Flow::Next);
             }
             Node::Break => return Ok(Flow::Break),
             Node::Continue => return Ok(Flow::Continue),
         }
+        self.budget.spend_output(self.output.bytes() - before)?;
         Ok(Flow::Next)
     }
 
@@ -107,18 +112,21 @@ impl Interpreter<'_> {
     }
 
     fn branch(&mut self, branch: &Branch<'_>, dot: &Value) -> Result<Flow> {
-        let value = self.action(&branch.condition, dot)?;
-        match branch.keyword {
-            "range" if self.range(branch, &value)? => Ok(Flow::Next),
-            "if" if value.is_true()? => self.list(&branch.body, dot),
-            "with" if value.is_true()? => self.list(&branch.body, &value),
-            _ => self.list(&branch.otherwise, dot),
+        for arm in &branch.arms {
+            let value = self.action(&arm.condition, dot)?;
+            match branch.keyword {
+                "range" if self.range(arm, &value)? => return Ok(Flow::Next),
+                "if" if value.is_true()? => return self.list(&arm.body, dot),
+                "with" if value.is_true()? => return self.list(&arm.body, &value),
+                _ => {}
+            }
         }
+        self.list(&branch.otherwise, dot)
     }
 
     /// Runs the body for each element. Returns whether there was any.
-    fn range(&mut self, branch: &Branch<'_>, value: &Value) -> Result<bool> {
-        let variables = &branch.condition.variables;
+    fn range(&mut self, arm: &Arm<'_>, value: &Value) -> Result<bool> {
+        let variables = &arm.condition.variables;
         let elements: Box<dyn Iterator<Item = (Value, Value)>> = match value {
             Value::Missing => return Ok(false),
             Value::Int(count) if variables.len() < 2 => {
@@ -143,7 +151,7 @@ impl Interpreter<'_> {
             if let Some(last) = variables.last() {
                 self.set(*last, element.clone());
             }
-            if self.list(&branch.body, &element)? == Flow::Break {
+            if self.list(&arm.body, &element)? == Flow::Break {
                 break;
             }
         }

@@ -2,11 +2,13 @@
 //!
 //! * Invariant: a template gives Go's result or an error. Errors are floating-point and character constants, `nil`, `call`, methods
 //!   with arguments, text that is not UTF-8, and the formats that `printf.rs` does not list.
-//! * Invariant: the limits in `limits` bound the time, the memory and the stack that any template takes.
+//! * Invariant: the limits in `limits` bound the time, the memory and the stack that any template takes. Templates that belong together
+//!   share one [`Budget`].
 //!
 //! `scanner` and `parser` turn the text into a `tree`, which `interpreter` walks.
 #![forbid(unsafe_code)]
 
+mod budget;
 mod builtins;
 mod dialect;
 mod docker;
@@ -20,6 +22,7 @@ mod scanner;
 mod tree;
 mod value;
 
+pub use budget::Budget;
 pub use dialect::{Dialect, Lookup};
 use error::Result;
 pub use value::Value;
@@ -31,7 +34,18 @@ pub fn check(source: &str, dialect: Dialect<'_>) -> Result<()> {
 
 /// Expands a template, in which `.` is `data`.
 pub fn expand(source: &str, dialect: Dialect<'_>, data: &Value) -> Result<String> {
+    expand_within(source, dialect, data, &mut Budget::default())
+}
+
+/// Expands a template, and takes its cost from `budget`.
+pub fn expand_within(
+    source: &str,
+    dialect: Dialect<'_>,
+    data: &Value,
+    budget: &mut Budget,
+) -> Result<String> {
+    let named = |error| format!("template: {}: {error}", dialect.name());
+    budget.spend_source(source.len()).map_err(named)?;
     let template = parser::parse(source, dialect)?;
-    interpreter::run(&template, dialect, data)
-        .map_err(|error| format!("template: {}: {error}", dialect.name()))
+    interpreter::run(&template, dialect, data, budget).map_err(named)
 }

@@ -12,6 +12,10 @@ impl Output {
         self.0
     }
 
+    pub fn bytes(&self) -> usize {
+        self.0.len()
+    }
+
     fn check_space(&self, bytes: usize) -> Result<()> {
         if bytes > MAX_TEXT - self.0.len() {
             return Err(format!("output is longer than {MAX_TEXT} bytes"));

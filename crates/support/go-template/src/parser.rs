@@ -7,7 +7,7 @@ use crate::dialect::Dialect;
 use crate::error::Result;
 use crate::limits::{MAX_DEPTH, MAX_SOURCE, MAX_VARIABLES};
 use crate::scanner::Scanner;
-use crate::tree::{Action, Branch, Call, Expression, Node, Template};
+use crate::tree::{Action, Arm, Branch, Call, Expression, Node, Template};
 use crate::value::Value;
 
 pub(crate) fn parse<'a>(source: &'a str, dialect: Dialect<'a>) -> Result<Template<'a>> {
@@ -158,43 +158,42 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
+    /// Parses a block. An `else if` or `else with` shares its `end`, and takes no further stack.
     fn branch(&mut self) -> Result<Node<'a>> {
         let keyword = self.input.name()?;
         let is_range = keyword == "range";
         let outer_variables = self.variables.len();
         let was_in_loop = self.is_in_loop;
-        let condition = self.action(if is_range { 2 } else { 1 })?;
-        let shared_variables = self.variables.len();
+        let mut arms = Vec::new();
+        let otherwise = loop {
+            let condition = self.action(if is_range { 2 } else { 1 })?;
+            let shared_variables = self.variables.len();
+            self.is_in_loop = was_in_loop || is_range;
+            let (body, end) = self.list()?;
+            self.variables.truncate(shared_variables);
+            arms.push(Arm { condition, body });
 
-        self.is_in_loop = was_in_loop || is_range;
-        let (body, end) = self.list()?;
-        self.variables.truncate(shared_variables);
-
-        // In the `else` of a range, Go's `break` and `continue` disagree on the loop that they mean.
-        self.is_in_loop = was_in_loop && !is_range;
-        let otherwise = match end {
-            End::Source => return Err("unexpected EOF".into()),
-            End::Block => Vec::new(),
-            End::Else => self.otherwise(keyword)?,
+            // In the `else` of a range, Go's `break` and `continue` disagree on the loop that they mean.
+            self.is_in_loop = was_in_loop && !is_range;
+            match end {
+                End::Source => return Err("unexpected EOF".into()),
+                End::Block => break Vec::new(),
+                End::Else => {}
+            }
+            self.input.skip_space();
+            if is_range || self.input.peek_name() != keyword {
+                self.input.close()?;
+                break self.list_until(End::Block)?;
+            }
+            self.input.name()?;
         };
         self.variables.truncate(outer_variables);
         self.is_in_loop = was_in_loop;
         Ok(Node::Branch(Box::new(Branch {
             keyword,
-            condition,
-            body,
+            arms,
             otherwise,
         })))
-    }
-
-    /// Parses what follows `else`. An `else if` or `else with` shares the `end` of its branch.
-    fn otherwise(&mut self, keyword: &str) -> Result<Vec<Node<'a>>> {
-        self.input.skip_space();
-        if keyword != "range" && self.input.peek_name() == keyword {
-            return Ok(vec![self.nested(Self::branch)?]);
-        }
-        self.input.close()?;
-        self.list_until(End::Block)
     }
 
     /// Parses a pipeline that sets at most `most` variables, and the closing delimiter.

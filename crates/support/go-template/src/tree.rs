@@ -29,9 +29,14 @@ pub(crate) struct Action<'a> {
 pub(crate) struct Branch<'a> {
     /// `if`, `range` or `with`.
     pub keyword: &'a str,
+    /// The first condition, and one for each `else if` or `else with`.
+    pub arms: Vec<Arm<'a>>,
+    pub otherwise: Vec<Node<'a>>,
+}
+
+pub(crate) struct Arm<'a> {
     pub condition: Action<'a>,
     pub body: Vec<Node<'a>>,
-    pub otherwise: Vec<Node<'a>>,
 }
 
 pub(crate) enum Expression<'a> {

@@ -188,10 +188,6 @@ fn each_limit_refuses_the_template_that_exceeds_it() {
         ("a".repeat((1 << 20) + 1), "longer than 1048576"),
         (nested(101), "nested more"),
         (format!("{{{{{}", "(".repeat(50_000)), "nested more"),
-        (
-            "{{if 0}}".to_owned() + &"{{else if 0}}".repeat(50_000),
-            "nested more",
-        ),
         (endless.into(), "nested more"),
         ("{{$a := 1}}".repeat(256), "variables"),
         (format!("{big}{}", "{{$a}}".repeat(5)), "output is longer"),
@@ -218,6 +214,31 @@ fn each_limit_refuses_the_template_that_exceeds_it() {
         assert!(error.contains(expected), "{source:.80}: {error}");
     }
     assert_eq!(expand(&nested(100), Dialect::LogTag).unwrap(), "x");
+}
+
+#[test]
+fn a_long_chain_of_else_if_is_not_nested() {
+    let rows = (0..20_000).map(|n| format!("{{{{else if eq $n {n}}}}}row {n}"));
+    let rows = String::from_iter(rows);
+    let source = format!("{{{{if $n := 19999}}}}{{{{if false}}}}{rows}{{{{end}}}}{{{{end}}}}");
+    assert_eq!(expand(&source, Dialect::Service).unwrap(), "row 19999");
+}
+
+#[test]
+fn templates_share_the_source_the_work_and_the_output_of_a_budget() {
+    let comment = format!("{{{{/*{}*/}}}}", " ".repeat(600));
+    for (source, expected) in [
+        (comment.as_str(), "together are longer than 1000 bytes"),
+        ("{{range 150}}{{end}}", "too much work"),
+        (r#"{{printf "%600s" ""}}"#, "output is longer than 1000"),
+    ] {
+        let mut budget = go_template::Budget::new(1000);
+        let mut expand =
+            || go_template::expand_within(source, Dialect::Service, &Value::Missing, &mut budget);
+        expand().unwrap();
+        let error = expand().unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
 }
 
 /// Blocks and parentheses both nest as deeply as they may, on the 2 MiB of stack that a runtime's thread has.

@@ -1,17 +1,24 @@
 //! Expands templates such as `{{.Task.Slot}}` like SwarmKit: in a container's environment, mounts and host name, and in configs and
 //! secrets that were created with `--template-driver golang`.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use go_template::{Dialect, Value};
+use go_template::{Budget, Dialect, Value};
 use swarm_wire::pb;
 
 use crate::agent::Dependencies;
 use crate::ext::task_name;
 
-/// The values that templates of one task can use.
-pub struct Context(Value);
+/// The budget of a task's mount sources, in bytes. The leader expands them for each task, many times.
+const MOUNT_SOURCES: usize = 32 << 10;
+
+/// The values that templates of one task can use, and the one budget that they all share.
+pub struct Context {
+    data: Value,
+    budget: RefCell<Budget>,
+}
 
 impl Context {
     pub fn new(task: &pb::Task, node: &pb::NodeDescription) -> Self {
@@ -40,18 +47,28 @@ impl Context {
             ("Name", task_name(task).into()),
             ("Slot", slot.into()),
         ]);
-        Self(Value::fields([
-            ("Service", service),
-            ("Node", node),
-            ("Task", task),
-        ]))
+        Self {
+            data: Value::fields([("Service", service), ("Node", node), ("Task", task)]),
+            budget: RefCell::default(),
+        }
+    }
+
+    /// Creates a context for nothing but the sources of a task's mounts.
+    pub(crate) fn for_mount_sources(task: &pb::Task, node: &pb::NodeDescription) -> Self {
+        let context = Self::new(task, node);
+        context.budget.replace(Budget::new(MOUNT_SOURCES));
+        context
+    }
+
+    fn run(&self, text: &str, dialect: Dialect<'_>) -> Result<String, String> {
+        go_template::expand_within(text, dialect, &self.data, &mut self.budget.borrow_mut())
     }
 
     pub(crate) fn expand(&self, text: &str) -> Result<String, String> {
         if !text.contains("{{") {
             return Ok(text.to_owned());
         }
-        go_template::expand(text, Dialect::Service, &self.0)
+        self.run(text, Dialect::Service)
     }
 
     /// Expands the templates in a container's environment, mounts and host name.
@@ -108,16 +125,8 @@ impl Context {
             return Ok(data);
         };
         let lookup = lookup(container, &**dependencies);
-        Ok(go_template::expand(text, Dialect::Payload(&lookup), &self.0)?.into())
+        Ok(self.run(text, Dialect::Payload(&lookup))?.into())
     }
-}
-
-/// Expands a template that does not refer to the task's node.
-pub(crate) fn without_node(task: &pb::Task, text: &str) -> Result<String, String> {
-    if !text.contains("{{") {
-        return Ok(text.to_owned());
-    }
-    Context::new(task, &pb::NodeDescription::default()).expand(text)
 }
 
 /// Checks the syntax of a template when its config or secret is created. What it refers to is only known on the node.

@@ -102,6 +102,11 @@ fn check_templates(
     };
     let expanded = Context::new(&task, &node).container(container);
     let expanded = expanded.map_err(Refusal::invalid)?;
+    let sources = Context::for_mount_sources(&task, &node);
+    for mount in &container.mounts {
+        let failed = |error| Refusal::invalid(format!("expanding mount sources failed: {error}"));
+        sources.expand(&mount.source).map_err(failed)?;
+    }
     check_mounts(&expanded.mounts)
 }
 

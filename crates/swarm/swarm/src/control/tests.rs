@@ -526,3 +526,30 @@ async fn nodes_are_only_demoted_or_removed_when_possible() {
         pb::TaskState::Orphaned
     );
 }
+
+fn container(spec: &mut pb::ServiceSpec) -> &mut pb::ContainerSpec {
+    match &mut spec.task.as_mut().unwrap().runtime {
+        Some(pb::task_spec::Runtime::Container(container)) => container,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn the_templates_of_a_spec_share_one_budget() {
+    let (_dir, control) = control().await;
+    let wide = r#"A={{$a := printf "%60000s" ""}}{{range 60}}{{$a}}{{end}}"#;
+    let mut spec = service("wide");
+    container(&mut spec).env = vec![wide.into(); 400];
+    let status = control.create_service(spec.clone()).await.unwrap_err();
+    assert!(status.message().ends_with("for all templates together"));
+    container(&mut spec).env.truncate(1);
+    control.create_service(spec).await.unwrap();
+
+    let mut spec = service("slow");
+    container(&mut spec).mounts.push(pb::Mount {
+        source: "data{{range 500000}}{{end}}".into(),
+        ..Default::default()
+    });
+    let status = control.create_service(spec).await.unwrap_err();
+    assert!(status.message().contains("too much work"), "{status}");
+}

@@ -1,5 +1,6 @@
 //! Reads from a task's mounts in which places it keeps data.
 
+use std::cell::LazyCell;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -8,7 +9,7 @@ use swarm_wire::pb;
 use swarm_wire::pb::mount::bind_options::Propagation;
 
 use super::spec::{is_job, label};
-use crate::template;
+use crate::template::Context;
 
 /// No path is longer.
 const MAX_NAME: usize = 4096;
@@ -170,6 +171,7 @@ pub(crate) fn writes_data(task: &pb::Task) -> bool {
 /// Lists the mounts with data, shares among them.
 pub fn mounted(task: &pb::Task) -> Vec<Mounted> {
     let mut all = Vec::new();
+    let context = LazyCell::new(|| Context::for_mount_sources(task, &Default::default()));
     for (index, mount) in all_mounts(task.spec.as_ref()).iter().enumerate() {
         let Some(storage) = storage(task, mount) else {
             continue;
@@ -179,7 +181,10 @@ pub fn mounted(task: &pb::Task) -> Vec<Mounted> {
         // A name that depends on the node keeps its template.
         let is_by_node = source.contains(".Node.") || has_slot && task.slot == 0;
         let mut name = source.clone();
-        if !is_by_node && let Ok(expanded) = template::without_node(task, source) {
+        if !is_by_node
+            && source.contains("{{")
+            && let Ok(expanded) = context.expand(source)
+        {
             name = expanded;
         }
         if name.len() > MAX_NAME {
