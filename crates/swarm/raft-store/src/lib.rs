@@ -35,6 +35,7 @@ mod external;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod key;
+pub mod limits;
 mod log;
 mod message;
 mod object;

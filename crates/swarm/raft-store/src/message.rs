@@ -5,9 +5,7 @@ use raft::eraftpb::{self as raftpb, ConfChangeType, MessageType};
 use swarm_wire::pb;
 
 use crate::error::Error;
-
-/// SwarmKit's managers receive at most 4 MiB in one gRPC message.
-const MAX_PART: usize = 4_000_000;
+use crate::limits::MAX_PART;
 
 /// A message for another manager.
 #[derive(Clone, Debug)]

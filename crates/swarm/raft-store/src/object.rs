@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use prost::Message as _;
 use swarm_wire::pb;
 use swarm_wire::pb::store_action::Target;
 
@@ -66,6 +67,9 @@ macro_rules! define_objects {
             }
             pub fn meta(&self) -> Option<&pb::Meta> {
                 match self { $(Self::$kind(object) => object.meta.as_ref()),* }
+            }
+            pub fn encoded_len(&self) -> usize {
+                match self { $(Self::$kind(object) => object.encoded_len()),* }
             }
             pub(crate) fn meta_mut(&mut self) -> &mut pb::Meta {
                 match self {

@@ -9,8 +9,9 @@ use parking_lot::{Mutex, MutexGuard};
 use swarm_wire::pb;
 
 use crate::applied::Shared;
+use crate::limits::MAX_ENTRY;
 use crate::storage::{Batch, Disk, OPTIONS};
-use crate::store::{MAX_BYTES, split};
+use crate::store::split;
 use crate::{Error, Key, State, Status, Tx};
 
 pub use crate::message::decode;
@@ -160,7 +161,7 @@ impl Manager {
     ) -> Result<(T, Vec<Vec<pb::StoreAction>>), Error> {
         let mut tx = self.shared.lock().transaction(now);
         let value = f(&mut tx)?;
-        Ok((value, split(tx.into_actions(), MAX_BYTES)))
+        Ok((value, split(tx.into_actions(), MAX_ENTRY)))
     }
 
     pub fn state(&self) -> State {

@@ -8,6 +8,7 @@ use swarm_wire::pb::StoreActionKind;
 use swarm_wire::prost_types::Timestamp;
 
 use crate::error::Error;
+use crate::limits::MAX_ENTRY;
 use crate::object::{Kind, Object};
 use crate::state::State;
 
@@ -17,6 +18,8 @@ pub struct Tx {
     state: State,
     writes: BTreeMap<(Kind, String), Write>,
     count: usize,
+    bytes: usize,
+    pub(crate) max_entry: usize,
     now: Timestamp,
 }
 
@@ -34,6 +37,8 @@ impl Tx {
             state,
             writes: BTreeMap::new(),
             count: 0,
+            bytes: 0,
+            max_entry: MAX_ENTRY,
             now: now.into(),
         }
     }
@@ -50,6 +55,16 @@ impl Tx {
     /// Returns the number of writes so far.
     pub fn writes(&self) -> usize {
         self.count
+    }
+
+    /// Returns the sum of the sizes of what was written so far.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the size up to which an object is sure to fit into this store.
+    pub fn max_entry(&self) -> usize {
+        self.max_entry
     }
 
     /// Creates an object and sets its `meta`. Fails with `Exists` if there is an object with this id.
@@ -100,6 +115,7 @@ impl Tx {
     fn put(&mut self, object: Object, new: bool) -> Result<(), Error> {
         self.state.put(&object)?;
         self.count += 1;
+        self.bytes += object.encoded_len();
         let key = (object.kind(), object.id().to_owned());
         let write = match self.writes.get(&key) {
             Some(Write::Create(_)) => Write::Create(object),

@@ -39,6 +39,7 @@ pub mod id;
 pub mod images;
 pub mod labels;
 mod leader;
+mod limits;
 pub mod manager;
 pub mod network_keys;
 mod orchestrator;

@@ -8,6 +8,7 @@ use swarm_wire::pb;
 use swarm_wire::prost_types;
 
 use crate::ext::{SlotId, TaskExt};
+use crate::limits::shorten;
 
 /// What orchestrator, allocator and scheduler work with.
 pub struct Pass<'a> {
@@ -84,10 +85,12 @@ impl Pass<'_> {
     /// Stores in a task's status why it cannot continue.
     pub fn set_error(&mut self, id: &str, reason: &str) -> Result<(), Error> {
         let now = self.now;
+        let mut reason = reason.to_owned();
+        shorten(&mut reason);
         self.change_task(id, |task| {
             let status = task.status.get_or_insert_default();
             if status.err != reason {
-                status.err = reason.to_owned();
+                status.err = reason;
                 status.timestamp = Some(now.into());
             }
         })

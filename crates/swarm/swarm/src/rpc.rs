@@ -2,15 +2,25 @@
 
 use std::time::Duration;
 
+use prost::Message;
 use tonic::{Request, Status};
 
 /// Deadline for connecting to a manager, and for each unary call.
 pub(crate) const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The slowest link over which a large message still arrives in time, in bytes per second.
+const SLOWEST_LINK: usize = 64 << 10;
+
+/// Returns the deadline for a call with this message.
+pub(crate) fn time_for(message: &impl Message) -> Duration {
+    RPC_TIMEOUT + Duration::from_secs((message.encoded_len() / SLOWEST_LINK) as u64)
+}
+
 /// A unary call with its deadline set.
-pub(crate) fn with_deadline<T>(message: T) -> Request<T> {
+pub(crate) fn with_deadline<T: Message>(message: T) -> Request<T> {
+    let time = time_for(&message);
     let mut request = Request::new(message);
-    request.set_timeout(RPC_TIMEOUT);
+    request.set_timeout(time);
     request
 }
 

@@ -294,7 +294,7 @@ impl Replica {
     fn request_snapshot(&mut self, emit: &mut dyn FnMut(Event)) {
         let applied = self.shared.lock().clone();
         let interval = limits(&applied.state).snapshot_interval;
-        if applied.last.index >= self.last_snapshot + interval {
+        if applied.last.index >= self.last_snapshot.saturating_add(interval) {
             self.last_snapshot = applied.last.index;
             let disk = self.disk.clone();
             emit(Event::Snapshot(Box::new(NewSnapshot { disk, applied })));

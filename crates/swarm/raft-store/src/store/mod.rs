@@ -16,6 +16,7 @@ use crate::applied::Shared;
 use crate::error::Error;
 use crate::external::{self, External, Member};
 use crate::key::Key;
+use crate::limits::{MAX_ENTRY, MAX_EXTERNAL_ENTRY};
 use crate::message::{MemberChange, Message, decode};
 use crate::replica::Replica;
 use crate::runner::{Input, Runner};
@@ -24,11 +25,8 @@ use crate::status::Status;
 use crate::storage::{self, Batch, Disk, closed};
 use crate::tx::Tx;
 
-/// SwarmKit's limits for one log entry.
+/// SwarmKit's limit for the objects in one log entry.
 const MAX_ACTIONS: usize = 200;
-pub(crate) const MAX_BYTES: usize = 3 << 19;
-/// The limit for an entry in an external store: Consul takes 512 KiB.
-const MAX_EXTERNAL_BYTES: usize = 400 << 10;
 
 /// How long a read waits for an election, and after what time it asks again.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -130,7 +128,7 @@ impl Store {
         let inner = Inner {
             shared,
             log: Mutex::new(Some(LogRunner::Raft(runner, disk))),
-            max_bytes: MAX_BYTES,
+            max_bytes: MAX_ENTRY,
             status,
             transaction: Arc::default(),
         };
@@ -152,7 +150,7 @@ impl Store {
         let inner = Inner {
             shared,
             log: Mutex::new(Some(LogRunner::External(runner))),
-            max_bytes: MAX_EXTERNAL_BYTES,
+            max_bytes: MAX_EXTERNAL_ENTRY,
             status,
             transaction: Arc::default(),
         };
@@ -254,6 +252,7 @@ impl Store {
             status.term
         };
         let mut tx = self.0.shared.lock().transaction(SystemTime::now());
+        tx.max_entry = self.0.max_bytes;
         let value = f(&mut tx)?;
         if !tx.is_empty() {
             self.commit(term, tx.into_actions(), Arc::new(transaction))

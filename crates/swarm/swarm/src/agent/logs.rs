@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use prost::Message;
 use swarm_wire::pb;
 use swarm_wire::pb::log_broker_client::LogBrokerClient;
 use tokio::sync::mpsc;
@@ -15,6 +16,7 @@ use tonic::transport::Channel;
 use tracing::debug;
 
 use super::worker::Worker;
+use crate::limits::{MAX_BATCH, batches};
 
 const BUFFER: usize = 16;
 /// Maximum number of lines in one message.
@@ -134,13 +136,44 @@ async fn forward(
                 .timestamp
                 .get_or_insert_with(|| SystemTime::now().into());
         }
-        let published = pb::PublishLogsMessage {
-            subscription_id: subscription_id.clone(),
-            messages: std::mem::take(&mut messages),
-            close: false,
-        };
-        if sink.send(published).await.is_err() {
-            return;
+        for messages in split(std::mem::take(&mut messages)) {
+            let published = pb::PublishLogsMessage {
+                subscription_id: subscription_id.clone(),
+                messages,
+                close: false,
+            };
+            if sink.send(published).await.is_err() {
+                return;
+            }
         }
     }
+}
+
+/// Splits lines into batches, and a line that is longer than a batch into pieces.
+fn split(lines: Vec<pb::LogMessage>) -> Vec<Vec<pb::LogMessage>> {
+    let mut pieces = Vec::new();
+    for mut line in lines {
+        if line.data.len() <= MAX_BATCH {
+            pieces.push(line);
+            continue;
+        }
+        let data = std::mem::take(&mut line.data);
+        pieces.extend(data.chunks(MAX_BATCH).map(|data| pb::LogMessage {
+            data: data.to_vec(),
+            ..line.clone()
+        }));
+    }
+    batches(pieces, MAX_BATCH, Message::encoded_len)
+}
+
+#[test]
+fn long_lines_are_published_in_pieces() {
+    let lines = [0, 5 << 20, 3].map(|size| pb::LogMessage {
+        data: vec![b'x'; size],
+        ..Default::default()
+    });
+    let size = |batch: &Vec<pb::LogMessage>| batch.iter().map(|line| line.data.len()).sum();
+    let sizes: Vec<usize> = split(lines.into()).iter().map(size).collect();
+    assert!(sizes.iter().all(|size| *size <= MAX_BATCH));
+    assert_eq!(sizes.iter().sum::<usize>(), (5 << 20) + 3);
 }

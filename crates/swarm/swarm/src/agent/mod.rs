@@ -47,6 +47,7 @@ use self::shared::Shared;
 use self::worker::Worker;
 use crate::anywhere::Directory;
 use crate::ca::{Error, Identity};
+use crate::limits::{MAX_BATCH, batches};
 use crate::rpc::with_deadline;
 
 pub use self::directory::{remove_stored_directory, stored_directory};
@@ -113,6 +114,7 @@ impl Agent {
                 channel,
                 remotes: Mutex::new(remotes),
                 key_times: Default::default(),
+                failed_sessions: Default::default(),
                 join_addrs: config.managers,
                 local_directory: Mutex::new(local_directory),
                 applied_directory: directory.clone().into(),
@@ -192,10 +194,22 @@ impl Agent {
         asked: pb::VolumeUse,
     ) -> Result<pb::VolumeUse, tonic::Status> {
         let mut leader = DispatcherClient::new(self.channel()?);
-        Ok(leader
-            .needed_volumes(with_deadline(asked))
-            .await?
-            .into_inner())
+        let mut questions = vec![pb::VolumeUse {
+            services: asked.services,
+            volumes: Vec::new(),
+        }];
+        for volumes in batches(asked.volumes, MAX_BATCH, String::len) {
+            let services = Vec::new();
+            questions.push(pb::VolumeUse { volumes, services });
+        }
+        let mut needed = pb::VolumeUse::default();
+        for question in questions {
+            let answer = leader.needed_volumes(with_deadline(question)).await?;
+            let answer = answer.into_inner();
+            needed.volumes.extend(answer.volumes);
+            needed.services.extend(answer.services);
+        }
+        Ok(needed)
     }
 
     fn allocator(&self) -> Result<ResourceAllocatorClient<Channel>, tonic::Status> {

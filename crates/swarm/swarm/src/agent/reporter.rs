@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
+use prost::Message as _;
 use swarm_wire::pb;
 use swarm_wire::pb::update_task_status_request::TaskStatusUpdate;
 use tokio::sync::Notify;
+
+use crate::limits::{MAX_BATCH, shorten_status};
 
 /// Maximum number of reports in one call.
 const BATCH: usize = 256;
@@ -32,7 +35,8 @@ impl Reporter {
         self.0.states.lock()
     }
 
-    pub fn set(&self, task_id: &str, status: pb::TaskStatus) {
+    pub fn set(&self, task_id: &str, mut status: pb::TaskStatus) {
+        shorten_status(&mut status);
         let mut states = self.lock();
         states.current.insert(task_id.to_owned(), status);
         states.unsent.insert(task_id.to_owned());
@@ -77,19 +81,25 @@ impl Reporter {
 
     fn take(&self) -> Vec<TaskStatusUpdate> {
         let mut states = self.lock();
-        let ids: Vec<_> = states.unsent.iter().take(BATCH).cloned().collect();
-        let mut batch = Vec::with_capacity(ids.len());
-        for task_id in ids {
-            states.unsent.remove(&task_id);
-            let status = states.current.get(&task_id).cloned();
-            let data = states.data.get(&task_id).cloned().unwrap_or_default();
-            batch.push(TaskStatusUpdate {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while batch.len() < BATCH
+            && bytes < MAX_BATCH
+            && let Some(task_id) = states.unsent.pop_first()
+        {
+            let report = TaskStatusUpdate {
+                status: states.current.get(&task_id).cloned(),
+                data: states.data.get(&task_id).cloned().unwrap_or_default(),
                 task_id,
-                status,
-                data,
-            });
+            };
+            bytes += report.encoded_len();
+            batch.push(report);
         }
         batch
+    }
+
+    pub fn has_unsent(&self) -> bool {
+        !self.lock().unsent.is_empty()
     }
 
     /// Reports the tasks of a batch again that could not be sent, with their latest states.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use prost::Message;
 use retry::Backoff;
 use swarm_wire::pb;
 use swarm_wire::pb::dispatcher_client::DispatcherClient;
@@ -21,8 +22,9 @@ use super::logs;
 use super::shared::Shared;
 use crate::ca::MANAGER;
 use crate::certificate::Leaf;
-use crate::rpc::{RPC_TIMEOUT, with_deadline};
-use crate::tls::dial::{self, MAX_MESSAGE};
+use crate::limits::{self, MAX_CLAIM_BYTES, MAX_FROM_MANAGER, WORKER_STREAM_WINDOW};
+use crate::rpc::{RPC_TIMEOUT, time_for, with_deadline};
+use crate::tls::dial;
 
 /// How often to check whether the node's description has changed.
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(20);
@@ -30,6 +32,8 @@ const DESCRIBE_INTERVAL: Duration = Duration::from_secs(20);
 const NAT_KEEPALIVE: Duration = Duration::from_secs(20);
 /// Pauses before the executor gets a node object again that it could not apply.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
+/// After this many sessions in a row have failed before they exchanged all tasks and states, the node is no longer ready.
+const MAX_FAILED_SESSIONS: u32 = 3;
 
 pub(super) struct Session<'a> {
     agent: &'a Shared,
@@ -43,6 +47,10 @@ pub(super) struct Session<'a> {
     /// Gossip keys that the executor has failed to apply.
     unapplied_keys: watch::Sender<Vec<pb::EncryptionKey>>,
     readiness_asked: Notify,
+    /// The manager was told that this node's sessions fail.
+    is_failing: bool,
+    assignments_arrived: Notify,
+    states_reported: Notify,
 }
 
 /// The result of a future that only returns on a failure.
@@ -63,6 +71,9 @@ pub(super) async fn run(
             *id = session.id.clone();
             let ended = session.run(stream).await;
             agent.channel.send_replace(None);
+            if ended.code() != Code::Ok {
+                agent.failed_sessions.fetch_add(1, Ordering::Relaxed);
+            }
             ended
         }
         Err(status) => status,
@@ -78,18 +89,13 @@ async fn open<'a>(
     let tls = agent.identity.live.get().client.clone();
     let io = dial::within_deadline(addr, dial::handshake(tcp, tls, MANAGER)).await?;
     let answered = peer(&io);
-    let channel = dial::channel(addr, io).await?;
-    let mut client = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
+    let channel = dial::channel(addr, io, Some(WORKER_STREAM_WINDOW)).await?;
+    let mut client =
+        DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_FROM_MANAGER);
     let description = describe(agent).await;
-    let claims = agent.worker.executor().claims().await;
-    let request = pb::SessionRequest {
-        description: Some(description.clone()),
-        session_id: id.to_owned(),
-        directory_digest: agent.local_directory().digest(),
-        reports_readiness: true,
-        claims,
-    };
-    let opened = timeout(RPC_TIMEOUT, async {
+    let request = request(agent, id, description.clone()).await;
+    let is_failing = request.sessions_fail;
+    let opened = timeout(time_for(&request), async {
         let mut stream = client.session(request).await?.into_inner();
         let first = stream.message().await?.ok_or_else(|| closed("session"))?;
         Ok::<_, Status>((stream, first))
@@ -122,6 +128,9 @@ async fn open<'a>(
         unapplied: AtomicBool::default(),
         unapplied_keys: watch::Sender::default(),
         readiness_asked: Notify::new(),
+        is_failing,
+        assignments_arrived: Notify::new(),
+        states_reported: Notify::new(),
     };
     info!(manager = addr, "opened a session with the manager");
     session.handle(first).await?;
@@ -129,6 +138,31 @@ async fn open<'a>(
     agent.channel.send_replace(Some(channel));
     agent.status.send_modify(|status| status.connected = true);
     Ok((session, stream))
+}
+
+async fn request(
+    agent: &Shared,
+    id: &str,
+    mut description: pb::NodeDescription,
+) -> pb::SessionRequest {
+    let labels = limits::fit_labels(&mut description);
+    if labels > 0 {
+        warn!(
+            labels,
+            "the engine's labels are too long for the swarm: leaving out the longest"
+        );
+    }
+    // The newest claims come first.
+    let claims = agent.worker.executor().claims().await;
+    let mut claims = limits::batches(claims, MAX_CLAIM_BYTES, Message::encoded_len).into_iter();
+    pb::SessionRequest {
+        description: Some(description),
+        session_id: id.to_owned(),
+        directory_digest: agent.local_directory().digest(),
+        reports_readiness: true,
+        claims: claims.next().unwrap_or_default(),
+        sessions_fail: agent.failed_sessions.load(Ordering::Relaxed) >= MAX_FAILED_SESSIONS,
+    }
 }
 
 /// Returns the node id and the address of the manager at the other end.
@@ -161,11 +195,23 @@ impl Session<'_> {
             ended = self.publish_logs() => ended,
             ended = self.report_readiness() => ended,
             ended = self.watch_description() => ended,
+            ended = self.note_success() => ended,
         };
         match ended {
             Err(status) => status,
             Ok(never) => never,
         }
+    }
+
+    /// Waits until tasks and states have been exchanged. A node whose sessions have failed then opens one as a ready node.
+    async fn note_success(&self) -> UntilFailure {
+        self.assignments_arrived.notified().await;
+        self.states_reported.notified().await;
+        self.agent.failed_sessions.store(0, Ordering::Relaxed);
+        if self.is_failing {
+            return Err(Status::ok("the node reports its tasks again"));
+        }
+        std::future::pending().await
     }
 
     async fn heartbeat(&self) -> UntilFailure {
@@ -325,12 +371,16 @@ impl Session<'_> {
                 }
                 last = message.results_in;
                 self.agent.worker.assign(complete, message.changes).await;
+                self.assignments_arrived.notify_one();
             }
         }
     }
 
     async fn report_states(&self) -> UntilFailure {
         loop {
+            if !self.agent.reporter().has_unsent() {
+                self.states_reported.notify_one();
+            }
             let updates = self.agent.reporter().next().await;
             if let Err(status) = self.send(updates.clone()).await {
                 self.agent.reporter().failed(&updates);
@@ -371,7 +421,8 @@ impl Session<'_> {
             session_id: self.id.clone(),
             updates,
         });
-        let sent = timeout(RPC_TIMEOUT, self.client.clone().update_task_status(request)).await;
+        let time = time_for(request.get_ref());
+        let sent = timeout(time, self.client.clone().update_task_status(request)).await;
         sent.map_err(|_| Status::deadline_exceeded("reporting task states timed out"))??;
         Ok(())
     }

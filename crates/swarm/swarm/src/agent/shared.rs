@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -72,6 +73,8 @@ pub(super) struct Shared {
     /// Subsystem and Lamport time of the keys that the executor has.
     pub key_times: tokio::sync::Mutex<BTreeSet<(String, u64)>>,
     pub renewal: Renewal,
+    /// The sessions that have failed since one has exchanged all tasks and states.
+    pub failed_sessions: AtomicU32,
     /// The addresses in the join command, which no manager may advertise.
     pub join_addrs: Vec<String>,
     pub local_directory: Mutex<LocalDirectory>,

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use prost::Message as _;
 use raft_store::{Error, Kind, State};
 use swarm_wire::{Shared, pb};
 
@@ -52,11 +53,14 @@ impl Allocator {
             new.attachments.retain(|_| kept.next().unwrap_or_default());
             let holder: Holder = (Kind::Node, id.clone());
             for network in needed.into_values() {
-                let wanted = self.claim_high_addresses(&holder, network);
-                match self
-                    .networks
-                    .allocate_addresses(&holder, &network.id, &wanted)
-                {
+                let addresses = if new.encoded_len() + network.encoded_len() > pass.tx.max_entry() {
+                    Err("the node has too many networks to be stored with another one".to_owned())
+                } else {
+                    let wanted = self.claim_high_addresses(&holder, network);
+                    self.networks
+                        .allocate_addresses(&holder, &network.id, &wanted)
+                };
+                match addresses {
                     Ok(addresses) => new.attachments.push(pb::NetworkAttachment {
                         network: Some(Shared(network.clone())),
                         addresses,

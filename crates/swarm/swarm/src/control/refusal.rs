@@ -3,6 +3,8 @@
 use raft_store::Error;
 use tonic::{Code, Status};
 
+use crate::limits::shorten;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     pub code: Code,
@@ -11,10 +13,9 @@ pub struct Refusal {
 
 impl Refusal {
     fn new(code: Code, text: impl Into<String>) -> Self {
-        Self {
-            code,
-            text: text.into(),
-        }
+        let mut text = text.into();
+        shorten(&mut text);
+        Self { code, text }
     }
 
     pub fn invalid(text: impl Into<String>) -> Self {

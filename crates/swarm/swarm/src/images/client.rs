@@ -39,7 +39,7 @@ impl Client {
         let tls = identity.live.get().client.clone();
         let (_, tcp) = dial::race(routes).await?;
         let io = dial::within_deadline(addr, dial::handshake(tcp, tls, MANAGER)).await?;
-        Ok(Self(dial::channel(addr, io).await?))
+        Ok(Self(dial::channel(addr, io, None).await?))
     }
 
     /// Fails with `NotFound` if the manager lacks the image, or serves no images.

@@ -21,6 +21,7 @@ use tracing::debug;
 use super::gate::Gate;
 use crate::ca::MANAGER;
 use crate::engine_stream::Engines;
+use crate::limits::{CONNECTION_WINDOW, WORKER_STREAM_WINDOW};
 use crate::tls::listen::{TlsClient, handshake};
 use crate::tls::{ENGINE_PROTOCOL, Live};
 
@@ -127,8 +128,10 @@ impl Connections {
         let (clients, calls) = if node.role == MANAGER {
             (&self.managers, None)
         } else {
+            http.initial_stream_window_size(WORKER_STREAM_WINDOW);
             (&self.workers, Some(WORKER_CALLS))
         };
+        http.initial_connection_window_size(CONNECTION_WINDOW);
         http.max_concurrent_streams(calls);
         let permit = clients.admit(Source::Name(node.node_id.as_str().into()));
         let _permit = permit.ok_or_else(|| io::Error::other("too many connections"))?;

@@ -6,8 +6,8 @@ use swarm_wire::pb::control_client;
 use tonic::Status;
 
 use super::leadership::ToLeader;
+use crate::limits::MAX_FROM_MANAGER;
 use crate::records::{self, Entries};
-use crate::tls::dial::MAX_MESSAGE;
 
 /// Changes objects. See [`crate::control`] for the operations and their errors.
 #[derive(Clone)]
@@ -53,7 +53,7 @@ macro_rules! remove {
 impl ControlClient {
     pub(super) fn new(leader: ToLeader) -> Self {
         let client = control_client::ControlClient::new(leader);
-        Self(client.max_decoding_message_size(MAX_MESSAGE))
+        Self(client.max_decoding_message_size(MAX_FROM_MANAGER))
     }
 
     create!(create_service, CreateServiceRequest, ServiceSpec, service: Service);

@@ -16,6 +16,7 @@ use tonic::{Code, Request, Status};
 use super::error::Error;
 use super::server::Server;
 use crate::ca::{Identity, MANAGER};
+use crate::limits::MAX_FROM_MANAGER;
 use crate::replica::config::Config;
 use crate::rpc::with_deadline;
 use crate::tls::dial::{Route, connect, race};
@@ -93,6 +94,7 @@ async fn leader_address(identity: &Identity, managers: &[String]) -> Option<Stri
         filters: Some(filters),
     });
     let nodes = ControlClient::new(channel)
+        .max_decoding_message_size(MAX_FROM_MANAGER)
         .list_nodes(request)
         .await
         .ok()?

@@ -9,7 +9,7 @@ use crate::replica::access::{caller, is_worker};
 use crate::replica::grpc_store::ClusterStore;
 use crate::replica::shared_key;
 
-/// Size limit for a message in several parts, that is, for a snapshot.
+/// Size limit for a message in several parts, that is, for a snapshot, unless its sender is a member.
 const MAX_SNAPSHOT: usize = 1 << 30;
 
 pub(super) struct RaftService {
@@ -22,6 +22,12 @@ impl RaftService {
     fn is_demoted(&self, node_id: &str) -> bool {
         let leads = self.cluster.store.status().borrow().leads;
         leads && is_worker(&self.cluster.view(), node_id)
+    }
+
+    fn is_member(&self, node_id: &str) -> bool {
+        let status = self.cluster.store.status().borrow().clone();
+        let mut members = status.members.values();
+        members.any(|member| member.node_id == node_id)
     }
 
     fn receive(&self, node_id: &str, parts: &[Vec<u8>]) -> Result<(), Status> {
@@ -48,9 +54,7 @@ impl pb::raft_server::Raft for RaftService {
         let caller = caller(&request)?;
         let request = request.into_inner();
         if !request.store_key.is_empty() {
-            let status = self.cluster.store.status().borrow().clone();
-            let mut members = status.members.values();
-            if !members.any(|member| member.node_id == caller.node_id) {
+            if !self.is_member(&caller.node_id) {
                 return Err(Status::permission_denied("not a manager any more"));
             }
             let key = request.store_key.try_into();
@@ -70,7 +74,7 @@ impl pb::raft_server::Raft for RaftService {
         let (mut parts, mut size) = (Vec::new(), 0);
         while let Some(part) = stream.message().await? {
             size += part.message.len();
-            if size > MAX_SNAPSHOT {
+            if size > MAX_SNAPSHOT && !self.is_member(&caller.node_id) {
                 return Err(Status::resource_exhausted("the snapshot is too large"));
             }
             parts.push(part.message);

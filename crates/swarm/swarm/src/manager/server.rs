@@ -21,11 +21,9 @@ use super::raft_service::RaftService;
 use super::watch_service::WatchService;
 use crate::ca::Identity;
 use crate::engine_stream::Engines;
+use crate::limits::MAX_FROM_MANAGER;
 use crate::replica::access::{self, MANAGERS};
 use crate::replica::grpc_store::ClusterStore;
-
-/// SwarmKit's messages have up to 4 MiB.
-const MAX_RAFT_MESSAGE: usize = 8 << 20;
 
 pub(super) struct Server {
     pub engines: Engines,
@@ -52,7 +50,8 @@ impl Server {
             cluster: cluster.clone(),
             identity: identity.clone(),
         };
-        let raft = RaftServer::new(raft).max_decoding_message_size(MAX_RAFT_MESSAGE);
+        // An entry that is in the log has to arrive, whoever has accepted it.
+        let raft = RaftServer::new(raft).max_decoding_message_size(MAX_FROM_MANAGER);
         let raft = InterceptedService::new(raft, members.clone());
         let watch = WatchServer::with_interceptor(WatchService(cluster.store.clone()), managers);
         let services = Routes::new(HealthServer::with_interceptor(Health, members))

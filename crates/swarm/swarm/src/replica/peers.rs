@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use raft_store::{Error, Key, Message, Store};
 use swarm_wire::pb;
 use swarm_wire::pb::raft_client::RaftClient;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use tracing::{info, warn};
 
 use crate::ca::{Identity, MANAGER};
-use crate::rpc::{status_text, with_deadline};
+use crate::rpc::{status_text, time_for, with_deadline};
 use crate::tls::dial::connect_lasting;
 
 /// Messages that wait for one manager. Raft sends again what does not fit.
@@ -32,8 +32,8 @@ const MAX_IN_FLIGHT: usize = 128;
 /// short messages would overtake long ones, and on a narrow link all would miss their deadlines.
 const MAX_PIPELINED_BYTES: usize = 16 << 10;
 
-/// A large snapshot takes a while.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a snapshot may take for each of its parts, and for the answer.
+const PART_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone)]
 pub(crate) struct Peers(Arc<Inner>);
@@ -203,23 +203,14 @@ impl Peers {
         let mut client = RaftClient::new(self.channel(message.to).await?);
         let late = |_| Status::deadline_exceeded("the manager does not answer");
         let sent = if message.is_snapshot {
-            let parts = message
-                .parts
-                .into_iter()
-                .map(|message| pb::StreamRaftMessageRequest { message });
-            let sent = client.stream_raft_message(tokio_stream::iter(parts));
-            let sent = timeout(SNAPSHOT_TIMEOUT, sent).await.map_err(late)?;
-            sent.map(drop)
+            send_snapshot(client, message.parts).await
         } else {
-            let message = message.parts.into_iter().next().unwrap_or_default();
-            let request = with_deadline(pb::ProcessRaftMessageRequest {
-                message,
+            let request = pb::ProcessRaftMessageRequest {
+                message: message.parts.into_iter().next().unwrap_or_default(),
                 store_key: Vec::new(),
-            });
-            let sent = timeout(
-                crate::rpc::RPC_TIMEOUT,
-                client.process_raft_message(request),
-            );
+            };
+            let time = time_for(&request);
+            let sent = timeout(time, client.process_raft_message(with_deadline(request)));
             sent.await.map_err(late)?.map(drop)
         };
         match sent {
@@ -232,5 +223,20 @@ impl Peers {
             }
             sent => sent,
         }
+    }
+}
+
+/// Sends a snapshot of any size, as long as its parts are taken.
+async fn send_snapshot(mut client: RaftClient<Channel>, parts: Vec<Vec<u8>>) -> Result<(), Status> {
+    let progress = Arc::new(Notify::new());
+    let taken = progress.clone();
+    let parts = parts.into_iter().map(move |message| {
+        taken.notify_one();
+        pb::StreamRaftMessageRequest { message }
+    });
+    let stalled = async { while timeout(PART_TIMEOUT, progress.notified()).await.is_ok() {} };
+    tokio::select! {
+        sent = client.stream_raft_message(tokio_stream::iter(parts)) => sent.map(drop),
+        () = stalled => Err(Status::deadline_exceeded("the manager does not take the snapshot")),
     }
 }

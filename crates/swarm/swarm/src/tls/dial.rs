@@ -16,10 +16,9 @@ use tokio_rustls::client::TlsStream;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use crate::limits::CONNECTION_WINDOW;
 use crate::rpc::RPC_TIMEOUT;
 
-/// Size limit for a message from a manager. A complete set of assignments can be large.
-pub(crate) const MAX_MESSAGE: usize = 256 << 20;
 /// How long an address has to answer before the next one is tried as well.
 const HEAD_START: Duration = Duration::from_millis(300);
 
@@ -30,7 +29,7 @@ pub(crate) async fn connect(
     tls: Arc<ClientConfig>,
     name: &'static str,
 ) -> Result<Channel, Status> {
-    channel(addr, dial(addr, tls, name).await?).await
+    channel(addr, dial(addr, tls, name).await?, None).await
 }
 
 /// Like [`connect`], for a channel that is kept while it is idle. A call opens a new connection if the last one has ended.
@@ -41,7 +40,7 @@ pub(crate) async fn connect_lasting(
 ) -> Result<Channel, Status> {
     let first = dial(addr, tls(), name).await?;
     let target = addr.to_owned();
-    channel_with(addr, first, move || {
+    channel_with(addr, first, None, move || {
         let target = target.clone();
         let tls = tls();
         async move { dial(&target, tls, name).await }
@@ -68,9 +67,14 @@ pub(crate) async fn within_deadline<T>(
         .map_err(|_| unavailable(format!("Error while dialing: dial tcp {addr}: i/o timeout")))?
 }
 
-/// The channel uses this connection only: when it breaks, the session that uses it ends too.
-pub(crate) async fn channel(addr: &str, io: TlsStream<TcpStream>) -> Result<Channel, Status> {
-    channel_with(addr, io, || async {
+/// The channel uses this connection only: when it breaks, the session that uses it ends too. `stream_window` replaces
+/// the default for the bytes that one call may receive ahead.
+pub(crate) async fn channel(
+    addr: &str,
+    io: TlsStream<TcpStream>,
+    stream_window: Option<u32>,
+) -> Result<Channel, Status> {
+    channel_with(addr, io, stream_window, || async {
         Err(Status::unavailable("the connection is closed"))
     })
     .await
@@ -79,6 +83,7 @@ pub(crate) async fn channel(addr: &str, io: TlsStream<TcpStream>) -> Result<Chan
 async fn channel_with<F>(
     addr: &str,
     first: TlsStream<TcpStream>,
+    stream_window: Option<u32>,
     next: impl Fn() -> F + Send + 'static,
 ) -> Result<Channel, Status>
 where
@@ -86,6 +91,8 @@ where
 {
     let endpoint = Endpoint::from_shared(format!("https://{addr}"))
         .map_err(|error| Status::invalid_argument(format!("address {addr}: {error}")))?
+        .initial_stream_window_size(stream_window)
+        .initial_connection_window_size(CONNECTION_WINDOW)
         .tcp_nodelay(true);
     let mut first = Some(first);
     let connector = tower::service_fn(move |_: Uri| {

@@ -337,6 +337,10 @@ impl TaskController for FakeContainer {
             .lock()
             .unwrap()
             .insert(self.task.id.clone(), secret.map(|spec| spec.data));
+        if self.task.id == "verbose" {
+            let error = format!("what: {}: why", "x".repeat(5 << 20));
+            return Err(TaskError::Fatal(error));
+        }
         if self.task.id == "bad1" {
             return Err(TaskError::Fatal("No such image: bad".into()));
         }
@@ -377,6 +381,12 @@ impl TaskController for FakeContainer {
         })
     }
     async fn port_status(&self) -> Option<pb::PortStatus> {
-        None
+        // No manager takes such a report.
+        (self.task.id == "unreportable").then(|| pb::PortStatus {
+            ports: vec![pb::PortConfig {
+                name: "x".repeat(5 << 20),
+                ..Default::default()
+            }],
+        })
     }
 }

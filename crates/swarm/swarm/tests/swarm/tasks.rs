@@ -83,6 +83,26 @@ async fn failed_tasks_report_error_and_exit_code() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_error_longer_than_a_message_is_reported_by_its_ends() {
+    let (swarm, node) = swarm_with_node().await;
+    swarm.create(task("verbose", node.id())).await;
+    let rejected = swarm.until_task("verbose", TaskState::Rejected).await;
+    let error = &rejected.status.as_ref().unwrap().err;
+    assert!(error.len() <= 4096 && error.starts_with("what: x") && error.ends_with("x: why"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_is_not_ready_while_it_cannot_report() {
+    let (swarm, node) = swarm_with_node().await;
+    swarm.create(task("unreportable", node.id())).await;
+    let stored = swarm.until_node(node.id(), NodeState::Disconnected).await;
+    let message = &stored.status.as_ref().unwrap().message;
+    assert!(message.contains("report their states"), "{message}");
+    swarm.remove(Kind::Task, "unreportable").await;
+    swarm.until_node(node.id(), NodeState::Ready).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn task_with_desired_state_ready_is_prepared_but_not_started() {
     let (swarm, node) = swarm_with_node().await;
     let waiting = pb::Task {

@@ -248,7 +248,7 @@ impl Manager {
         }
         let interval = limits(&applied.state).snapshot_interval;
         let is_idle = self.snapshot.as_ref().is_none_or(JoinHandle::is_finished);
-        if is_idle && applied.last.index >= self.log.last_snapshot() + interval {
+        if is_idle && applied.last.index >= self.log.last_snapshot().saturating_add(interval) {
             let log = self.log.clone();
             self.snapshot = Some(tokio::spawn(async move {
                 if let Err(error) = log.write_snapshot(applied, interval).await {

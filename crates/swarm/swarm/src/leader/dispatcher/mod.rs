@@ -41,6 +41,7 @@ use crate::anywhere::rules::{admit, check_clone};
 use crate::ext::{NodeExt, TaskExt};
 use crate::homes;
 use crate::id::new_id;
+use crate::limits::fit_labels;
 use crate::pass::Pass;
 use crate::replica::access::{Caller, caller};
 use crate::replica::grpc_store::{ClusterStore, store_status};
@@ -48,6 +49,8 @@ use crate::replica::grpc_store::{ClusterStore, store_status};
 pub(super) use self::node_status::mark_nodes_unknown;
 
 pub(crate) const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(5);
+/// With a shorter period, every node would count as down at once.
+const MIN_HEARTBEAT: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub(crate) struct Dispatcher {
@@ -189,6 +192,7 @@ impl Dispatcher {
             id: caller.node_id.clone(),
             addr,
             description: request.description,
+            sessions_fail: request.sessions_fail,
         };
         self.ready_nodes.store(node).await?;
         info!(node.id = caller.node_id, addr = %caller.addr, "node opened a session");
@@ -248,7 +252,7 @@ fn heartbeat_period(state: &State, cluster_id: &str) -> Duration {
         .and_then(|cluster| cluster.spec.as_ref()?.dispatcher.as_ref()?.heartbeat_period)
         .and_then(|period| Duration::try_from(period).ok())
         .filter(|period| !period.is_zero())
-        .unwrap_or(DEFAULT_HEARTBEAT)
+        .map_or(DEFAULT_HEARTBEAT, |period| period.max(MIN_HEARTBEAT))
 }
 
 type Stream<T> = ReceiverStream<Result<T, Status>>;
@@ -267,6 +271,14 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
         let mut request = request.into_inner();
         let known_digest = std::mem::take(&mut request.directory_digest);
         let can_report = request.reports_readiness;
+        // Docker's nodes send all of their labels.
+        let labels = request.description.as_mut().map_or(0, fit_labels);
+        if labels > 0 {
+            warn!(
+                node.id = caller.node_id,
+                labels, "the labels of a node's engine are too long: leaving out the longest"
+            );
+        }
         let session_id = self.register(&caller, request).await?;
         let reporter = self.readiness.add(&caller.node_id, can_report);
         let directory = self.directory.subscribe(known_digest);

@@ -4,13 +4,14 @@ use std::net::IpAddr;
 
 use raft_store::Tx;
 use swarm_wire::pb;
+use swarm_wire::pb::node_status::State;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use super::assignment_stream::dispatcher_stopped;
-use super::node_status::mark_ready;
+use super::node_status::{mark_ready, set_status};
 use crate::leader::background::Background;
-use crate::replica::grpc_store::ClusterStore;
+use crate::replica::grpc_store::{ClusterStore, store_status};
 
 /// Number of nodes that one transaction stores at most.
 const BATCH: usize = 200;
@@ -20,6 +21,20 @@ pub struct ReadyNode {
     pub id: String,
     pub addr: IpAddr,
     pub description: Option<pb::NodeDescription>,
+    /// The node keeps its tasks then, but gets no new ones.
+    pub sessions_fail: bool,
+}
+
+impl ReadyNode {
+    fn store(&self, tx: &mut Tx) -> Result<(), Status> {
+        mark_ready(tx, &self.id, self.addr, self.description.as_ref())?;
+        if self.sessions_fail {
+            let message =
+                "the node cannot get its tasks or report their states: see its daemon's log";
+            set_status(tx, &self.id, State::Disconnected, message).map_err(store_status)?;
+        }
+        Ok(())
+    }
 }
 
 type Reply = oneshot::Sender<Result<(), Status>>;
@@ -48,17 +63,14 @@ async fn run(
     mut waiting: mpsc::Receiver<(ReadyNode, Reply)>,
     background: Background,
 ) {
-    let mut batch = Vec::new();
+    let mut batch: Vec<(ReadyNode, Reply)> = Vec::new();
     while let Some(1..) = background
         .until_stopping(waiting.recv_many(&mut batch, BATCH))
         .await
     {
         let mark_all = |tx: &mut Tx| {
             // One that was removed does not keep the others from being stored.
-            let mut mark = |(node, _): &(ReadyNode, Reply)| {
-                mark_ready(tx, &node.id, node.addr, node.description.as_ref())
-            };
-            Ok(batch.iter().map(&mut mark).collect())
+            Ok(batch.iter().map(|(node, _)| node.store(tx)).collect())
         };
         let results: Vec<_> = match cluster.update(mark_all).await {
             Ok(results) => results,

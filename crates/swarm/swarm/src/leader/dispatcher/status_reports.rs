@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::{Mutex, MutexGuard};
 use raft_store::{Store, Tx};
@@ -14,10 +14,15 @@ use tracing::debug;
 use crate::ext::TaskExt as _;
 use crate::homes;
 use crate::leader::background::Background;
+use crate::limits::shorten_status;
 use crate::pass::Pass;
 
 /// Number of reports that one transaction stores at most. Others need not wait for long then.
 const BATCH: usize = 1024;
+/// The same for the size of their tasks.
+const BATCH_BYTES: usize = 8 << 20;
+/// Pause before reports are stored again.
+const RETRY: Duration = Duration::from_secs(1);
 
 /// Reports that are not stored yet. A task has only its latest one here, so the store gets the fewer of them the busier it is.
 #[derive(Default)]
@@ -43,7 +48,10 @@ impl Reports {
         if waiting.closed {
             return false;
         }
-        for report in reports {
+        for mut report in reports {
+            if let Some(status) = &mut report.status {
+                shorten_status(status);
+            }
             let known = waiting.tasks.get(&report.task_id);
             if known.is_none_or(|known| state(known) <= state(&report)) {
                 waiting.tasks.insert(report.task_id.clone(), report);
@@ -51,6 +59,18 @@ impl Reports {
         }
         self.arrived.notify_one();
         true
+    }
+
+    /// Takes back reports that could not be stored, unless their tasks have newer ones.
+    fn put_back(&self, reports: Vec<TaskStatusUpdate>) {
+        let mut waiting = self.lock();
+        for report in reports {
+            let known = waiting.tasks.get(&report.task_id);
+            if known.is_none_or(|known| state(known) < state(&report)) {
+                waiting.tasks.insert(report.task_id.clone(), report);
+            }
+        }
+        self.arrived.notify_one();
     }
 }
 
@@ -69,27 +89,47 @@ pub async fn run(store: Store, manager_id: String, reports: Arc<Reports>, backgr
             std::mem::take(&mut waiting.tasks)
         };
         let waiting: Vec<_> = waiting.into_values().collect();
-        for batch in waiting.chunks(BATCH) {
-            let stored = store
-                .update(|tx: &mut Tx| {
-                    let now = SystemTime::now();
-                    batch
-                        .iter()
-                        .try_for_each(|report| apply(tx, &manager_id, report, now))
-                })
-                .await;
-            if let Err(error) = stored {
-                log_failed_write!(
-                    error,
-                    tasks = batch.len(),
-                    "failed to store reported task states"
-                );
-            }
+        let failed = store_all(&store, &manager_id, &waiting).await;
+        // The nodes take these for delivered, and repeat them only in their next session.
+        if !failed.is_empty() {
+            reports.put_back(failed);
+            background.until_stopping(tokio::time::sleep(RETRY)).await;
         }
         if stopping.is_none() {
             return;
         }
     }
+}
+
+/// Stores reports in batches, and returns those to try again.
+async fn store_all(
+    store: &Store,
+    manager_id: &str,
+    mut reports: &[TaskStatusUpdate],
+) -> Vec<TaskStatusUpdate> {
+    let mut failed = Vec::new();
+    while !reports.is_empty() {
+        let mut count = reports.len().min(BATCH);
+        let stored = store.update(|tx: &mut Tx| {
+            let now = SystemTime::now();
+            for (index, report) in reports.iter().enumerate().take(BATCH) {
+                if tx.bytes() >= BATCH_BYTES {
+                    count = index;
+                    break;
+                }
+                apply(tx, manager_id, report, now)?;
+            }
+            Ok::<_, raft_store::Error>(())
+        });
+        let stored = stored.await;
+        let (batch, rest) = reports.split_at(count);
+        reports = rest;
+        if let Err(error) = stored {
+            log_failed_write!(error, tasks = count, "failed to store reported task states");
+            failed.extend_from_slice(batch);
+        }
+    }
+    failed
 }
 
 /// Stores a reported state, unless the task is gone or has reached a later state.
