@@ -10,6 +10,7 @@ mod anywhere_members;
 mod anywhere_pairs;
 mod anywhere_switch;
 mod autolock;
+mod budgets;
 mod contexts;
 mod docs;
 mod encrypted_networks;

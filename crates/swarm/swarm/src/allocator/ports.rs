@@ -72,6 +72,7 @@ impl Ports {
             }
             mine.insert(number);
         }
+        let used = self.used_by(service);
         let mut ports = spec.to_vec();
         for port in ports
             .iter_mut()
@@ -82,9 +83,7 @@ impl Ports {
                     && (&old.name, old.protocol, old.target_port)
                         == (&port.name, port.protocol, port.target_port)
                     && !mine.contains(&(old.protocol, old.published_port))
-                    && self
-                        .used_by(service)
-                        .contains(&(old.protocol, old.published_port))
+                    && used.contains(&(old.protocol, old.published_port))
             };
             port.published_port = match before.iter().find(same) {
                 Some(old) => old.published_port,

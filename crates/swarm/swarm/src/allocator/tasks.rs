@@ -18,6 +18,10 @@ impl Allocator {
         ids: BTreeSet<String>,
     ) -> Result<(), Error> {
         for id in ids {
+            if pass.is_full() {
+                self.pending.tasks.insert(id);
+                continue;
+            }
             let state = pass.state();
             let Some(task) = state.tasks.get(&id) else {
                 continue;

@@ -15,6 +15,7 @@ mod resources;
 mod root;
 mod service_status;
 mod services;
+mod sizes;
 mod spec;
 
 use ipnet::IpNet;
@@ -70,8 +71,15 @@ impl Control {
             .await
     }
 
-    async fn update<T>(&self, f: impl FnMut(&mut Tx) -> Result<T, Refusal>) -> Result<T, Status> {
-        Ok(self.store.update(f).await?)
+    /// Runs a request's transaction, and refuses it if its result exceeds a limit.
+    async fn update<T>(&self, f: impl FnOnce(&mut Tx) -> Result<T, Refusal>) -> Result<T, Status> {
+        let checked = |tx: &mut Tx| {
+            let before = tx.state().clone();
+            let value = f(tx)?;
+            sizes::check(&before, tx)?;
+            Ok::<_, Refusal>(value)
+        };
+        Ok(self.store.update(checked).await?)
     }
 }
 

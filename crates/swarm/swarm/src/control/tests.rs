@@ -553,3 +553,95 @@ async fn the_templates_of_a_spec_share_one_budget() {
     let status = control.create_service(spec).await.unwrap_err();
     assert!(status.message().contains("too much work"), "{status}");
 }
+
+fn scaled(name: &str, replicas: u64) -> pb::ServiceSpec {
+    pb::ServiceSpec {
+        mode: Some(Mode::Replicated(pb::ReplicatedService { replicas })),
+        ..service(name)
+    }
+}
+
+fn with_variable(mut spec: pb::ServiceSpec, bytes: usize) -> pb::ServiceSpec {
+    container(&mut spec).env = vec![format!("A={}", "x".repeat(bytes))];
+    spec
+}
+
+#[track_caller]
+fn refused_as<T: std::fmt::Debug>(result: Result<T, Status>, start: &str) {
+    let status = result.unwrap_err();
+    assert_eq!(status.code(), Code::InvalidArgument);
+    assert!(status.message().starts_with(start), "{status}");
+}
+
+#[tokio::test]
+async fn too_many_tasks_and_too_large_specs_are_refused() {
+    let (_dir, control) = control().await;
+    let job = |max_concurrent, total_completions| pb::ServiceSpec {
+        mode: Some(Mode::ReplicatedJob(pb::ReplicatedJob {
+            max_concurrent,
+            total_completions,
+        })),
+        ..service("job")
+    };
+    for (spec, start) in [
+        (
+            scaled("web", 80_000_000),
+            "too many replicas: 80000000, and the limit is 50000",
+        ),
+        (job(1, 80_000_000), "too many replicas"),
+        (job(80_000_000, 1), "too many concurrent tasks"),
+        (
+            with_variable(scaled("web", 10_000), 100_000),
+            "too many replicas for the size",
+        ),
+        (
+            with_variable(service("web"), 1 << 20),
+            "the spec is too large",
+        ),
+    ] {
+        refused_as(control.create_service(spec).await, start);
+    }
+    let mut large = network("net", "");
+    let labels = &mut large.annotations.as_mut().unwrap().labels;
+    labels.insert("large".into(), "x".repeat(1 << 20));
+    refused_as(control.create_network(large).await, "the spec is too large");
+    assert!(control.view().services.is_empty());
+
+    for n in 0..100 {
+        let spec = with_variable(scaled(&format!("web{n}"), 10_000), 1000);
+        control.create_service(spec).await.unwrap();
+    }
+    let last = control.create_service(service("last")).await;
+    refused_as(last, "too many tasks in the swarm");
+}
+
+#[tokio::test]
+async fn a_service_stored_beyond_the_limits_can_be_updated_but_not_enlarged() {
+    let (_dir, control) = control().await;
+    let large = |replicas| with_variable(scaled("web", replicas), 1 << 20);
+    let stored = pb::Service {
+        id: "id".into(),
+        spec: Some(large(80_000_000)),
+        ..Default::default()
+    };
+    control
+        .store()
+        .update(|tx| tx.create(stored))
+        .await
+        .unwrap();
+    control.create_service(service("other")).await.unwrap();
+    let update = async |spec, rollback| {
+        let version = version(&control.view().services["id"].meta);
+        control.update_service("id", version, spec, rollback).await
+    };
+
+    refused_as(update(large(80_000_001), false).await, "too many replicas");
+    let larger = with_variable(scaled("web", 1), 2 << 20);
+    refused_as(update(larger, false).await, "the spec is too large");
+    let mut renewed = large(80_000_000);
+    container(&mut renewed).image = "busybox:with-a-longer-tag".into();
+    update(renewed, false).await.unwrap();
+    update(large(1), false).await.unwrap();
+    refused_as(update(large(1), true).await, "too many replicas");
+    control.remove_service("id").await.unwrap();
+}

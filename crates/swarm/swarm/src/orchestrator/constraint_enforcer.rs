@@ -20,6 +20,9 @@ pub fn run(pass: &mut Pass, node: &str) -> Result<(), Error> {
     let resources = node.description.as_ref().and_then(|d| d.resources.as_ref());
     let (mut cpus, mut memory) = resources.map_or((0, 0), |r| (r.nano_cpus, r.memory_bytes));
     for task in state.node_tasks(&node.id) {
+        if pass.is_full() {
+            break;
+        }
         if task.observed() < pb::TaskState::Assigned || !task.should_run() || task.ended() {
             continue;
         }

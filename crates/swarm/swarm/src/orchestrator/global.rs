@@ -1,5 +1,6 @@
 //! Global services: one task on every suitable node.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 use raft_store::Error;
@@ -38,16 +39,22 @@ pub fn reconcile(
 ) -> Result<(), Error> {
     let fits = node_filter(service);
     let state = pass.state().clone();
+    let mut by_slot = LazyCell::new(|| slots::all(&state, service));
     for task in state
         .service_tasks(&service.id)
         .filter(|task| task.should_run())
     {
+        if pass.is_full() {
+            return Ok(());
+        }
         match state.nodes.get(&task.node_id) {
             None => pass.set_desired(&task.id, pb::TaskState::Remove)?,
             Some(node) if !fits(node) || task.ended() && is_paused(node) => {
                 pass.set_desired(&task.id, pb::TaskState::Shutdown)?;
             }
-            Some(_) if task.ended() => restart(&mut memory.starts, pass, service, task)?,
+            Some(_) if task.ended() => {
+                restart(&mut memory.starts, pass, service, task, &mut by_slot)?
+            }
             Some(_) => {}
         }
     }
@@ -62,6 +69,9 @@ pub fn reconcile(
         .values()
         .filter(|node| fits(node) && !is_paused(node))
     {
+        if pass.is_full() {
+            return Ok(());
+        }
         if !slots.live.contains_key(&(0, node.id.clone())) {
             task::create(pass, service, (0, &node.id), pb::TaskState::Running)?;
         }

@@ -1,5 +1,6 @@
 //! Jobs: services whose tasks run until they complete, a number of times or once on every node.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use super::slots::{Key, is_global};
 use super::{slots, task};
 use crate::ext::{NodeExt, TaskExt};
 use crate::pass::Pass;
+use crate::task_budget;
 
 /// Each update of the service runs the job again, as a new iteration.
 pub fn reconcile(
@@ -25,7 +27,11 @@ pub fn reconcile(
     let iteration = service.job_status.and_then(|status| status.job_iteration);
     let mut used: BTreeSet<Key> = BTreeSet::new();
     let mut running = 0;
+    let mut by_slot = LazyCell::new(|| slots::all(&state, service));
     for (key, tasks) in slots::all(&state, service) {
+        if pass.is_full() {
+            return Ok(());
+        }
         let (tasks, earlier): (Vec<_>, Vec<_>) = tasks
             .into_iter()
             .partition(|task| task.job_iteration == iteration);
@@ -47,7 +53,7 @@ pub fn reconcile(
                 continue;
             }
             if evicted || task.ended() {
-                restart(&mut memory.starts, pass, service, task)?;
+                restart(&mut memory.starts, pass, service, task, &mut by_slot)?;
             }
             running += 1;
         }
@@ -56,6 +62,7 @@ pub fn reconcile(
         }
     }
     let free: Vec<Key> = match service.spec.as_ref().and_then(|spec| spec.mode.as_ref()) {
+        Some(Mode::ReplicatedJob(_)) if task_budget::is_exceeded_by(&state, service) => Vec::new(),
         // Docker's CLI expects slots from 0 when it waits for a job.
         Some(Mode::ReplicatedJob(job)) => (0..job.total_completions)
             .map(|slot| (slot, String::new()))
@@ -73,6 +80,9 @@ pub fn reconcile(
         }
     };
     for (slot, node) in free {
+        if pass.is_full() {
+            break;
+        }
         task::create(pass, service, (slot, &node), pb::TaskState::Complete)?;
     }
     Ok(())

@@ -242,8 +242,7 @@ impl Departure<'_> {
             history.iter().any(|task| task.should_run()) || takes_no_tasks && has_given_up;
         let has_run_here = history.iter().any(|task| self.is_here(task));
         // A replacement that keeps failing pushes the task of a drained or paused node out of the history.
-        let limit = usize::try_from(history_limit(self.state, service));
-        let is_full = limit.is_ok_and(|limit| history.len() >= limit);
+        let is_full = history.len() >= history_limit(self.state, service);
         is_needed && (has_run_here || takes_no_tasks && is_full)
     }
 

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! A service is reconciled as a whole when the service, one of its tasks or one of their nodes has changed, or when a delay is
-//! over. Everything except delays and the progress of updates is read from the stored objects.
+//! over. Everything except delays and the progress of updates is read from the stored objects. So when a batch is full, the work
+//! on a service stops between two slots, and begins anew in a later pass.
 
 mod blocked_update;
 mod constraint_enforcer;
@@ -28,7 +29,7 @@ mod starts;
 mod task;
 mod update;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -42,12 +43,16 @@ use self::slots::is_global;
 use self::stack_names::StackNames;
 use crate::ext::{TaskExt, takes_same_tasks};
 use crate::pass::Pass;
-use crate::{homes, images};
+use crate::{homes, images, task_budget};
 
 /// Collects what has changed, and reconciles it in [`Self::run`].
 #[derive(Default)]
 pub struct Orchestrator {
     services: BTreeSet<String>,
+    /// Services that wait for room in a batch. They take turns.
+    queue: VecDeque<String>,
+    /// Services whose excess of tasks is in the log.
+    reported: BTreeSet<String>,
     nodes: BTreeSet<String>,
     tasks_without_service: BTreeSet<String>,
     homes: homes::Upkeep,
@@ -116,20 +121,37 @@ impl Orchestrator {
     }
 
     pub fn run(&mut self, pass: &mut Pass) -> Result<(), Error> {
-        for id in std::mem::take(&mut self.tasks_without_service) {
+        while !pass.is_full()
+            && let Some(id) = self.tasks_without_service.pop_first()
+        {
             reaper::reap_task_without_service(pass, &id)?;
+        }
+        if pass.is_full() {
+            return Ok(());
         }
         self.services.extend(self.homes.run(pass, &self.nodes)?);
         for id in std::mem::take(&mut self.nodes) {
             constraint_enforcer::run(pass, &id)?;
             self.add_services_of_node(pass, &id);
+            if pass.is_full() {
+                self.nodes.insert(id);
+            }
         }
         self.services.extend(self.memory.due(pass.now));
         let affected = self.stack_names.update(pass.state(), &self.services);
         self.services.extend(affected);
-        for id in std::mem::take(&mut self.services) {
+        for id in &self.queue {
+            self.services.remove(id);
+        }
+        self.queue.extend(std::mem::take(&mut self.services));
+        while !pass.is_full()
+            && let Some(id) = self.queue.pop_front()
+        {
             self.memory.clear_next_run(&id);
             self.reconcile(pass, &id)?;
+            if pass.is_full() {
+                self.queue.push_back(id);
+            }
         }
         Ok(())
     }
@@ -172,6 +194,7 @@ impl Orchestrator {
         homes::settle_new_copies(pass, id)?;
         let Some(service) = pass.state().services.get(id).cloned() else {
             memory.updates.remove(id);
+            self.reported.remove(id);
             images::forget_builds(pass, id)?;
             homes::Upkeep::forget_service(pass, id)?;
             return reaper::reap_removed_service(pass, id);
@@ -179,6 +202,15 @@ impl Orchestrator {
         task::update_labels(pass, &service, &self.stack_names.contested(id))?;
         homes::remember(pass, &service)?;
         images::remember_rollback(pass, &service)?;
+        if task_budget::is_exceeded_by(pass.state(), &service)
+            && !is_global(&service)
+            && self.reported.insert(service.id.clone())
+        {
+            tracing::warn!(
+                service = id,
+                "a service asks for too many tasks, and gets no further ones: scale it down"
+            );
+        }
         match service.spec.as_ref().and_then(|spec| spec.mode.as_ref()) {
             Some(Mode::Replicated(_)) => replicated::reconcile(memory, pass, &service)?,
             Some(Mode::Global(_)) => global::reconcile(memory, pass, &service)?,
@@ -186,6 +218,9 @@ impl Orchestrator {
                 job::reconcile(memory, pass, &service)?;
             }
             None => return Ok(()),
+        }
+        if pass.is_full() {
+            return Ok(());
         }
         let next_start = memory.starts.run(pass, &service)?;
         memory.set_next_run(id, next_start);

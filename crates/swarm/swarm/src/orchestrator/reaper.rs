@@ -11,12 +11,17 @@ use crate::pass::Pass;
 
 /// Number of tasks that are kept for each slot, unless the cluster's spec sets another.
 const DEFAULT_HISTORY: i64 = 5;
+/// No setting keeps more, so a task that fails for ever does not fill the managers' memory.
+const MAX_HISTORY: usize = 1000;
 
 /// Stops the tasks of a removed service, and removes those that have stopped. Tasks on a node that is down keep their addresses
 /// until the node is back or removed, since their containers may still be running.
 pub fn reap_removed_service(pass: &mut Pass, service: &str) -> Result<(), Error> {
     let state = pass.state().clone();
     for task in state.service_tasks(service) {
+        if pass.is_full() {
+            break;
+        }
         pass.set_desired(&task.id, pb::TaskState::Remove)?;
         remove_if_stopped(pass, &task.id)?;
     }
@@ -51,11 +56,11 @@ pub fn reap_history(pass: &mut Pass, service: &Arc<pb::Service>) -> Result<(), E
     let limit = history_limit(&state, service);
     for (_, mut tasks) in slots::all(&state, service) {
         tasks.sort_by_key(|task| slots::order(task));
-        let mut surplus = match usize::try_from(limit) {
-            Ok(limit) => tasks.len().saturating_sub(limit),
-            Err(_) => 0,
-        };
+        let mut surplus = tasks.len().saturating_sub(limit);
         for task in tasks {
+            if pass.is_full() {
+                return Ok(());
+            }
             if task.desired_state() == pb::TaskState::Remove {
                 remove_if_stopped(pass, &task.id)?;
             } else if surplus > 0 && task.has_stopped() && !task.should_run() {
@@ -67,16 +72,16 @@ pub fn reap_history(pass: &mut Pass, service: &Arc<pb::Service>) -> Result<(), E
     Ok(())
 }
 
-/// Returns how many tasks of a slot to keep; all if negative. A restart policy with a maximum number of attempts needs one more than
-/// that, to count them.
-pub fn history_limit(state: &State, service: &pb::Service) -> i64 {
+/// Returns how many tasks of a slot to keep. A restart policy with a maximum number of attempts needs one more than that, to count them.
+pub fn history_limit(state: &State, service: &pb::Service) -> usize {
     let policy = service.task_spec().and_then(|spec| spec.restart.as_ref());
-    if let Some(policy) = policy.filter(|policy| policy.max_attempts > 0) {
-        return i64::try_from(policy.max_attempts.saturating_add(1)).unwrap_or(i64::MAX);
-    }
-    let cluster = state.clusters.values().next();
-    let orchestration = cluster.and_then(|cluster| cluster.spec.as_ref()?.orchestration.as_ref());
-    orchestration.map_or(DEFAULT_HISTORY, |orchestration| {
-        orchestration.task_history_retention_limit
-    })
+    let limit = if let Some(policy) = policy.filter(|policy| policy.max_attempts > 0) {
+        usize::try_from(policy.max_attempts.saturating_add(1))
+    } else {
+        let cluster = state.clusters.values().next();
+        let settings = cluster.and_then(|cluster| cluster.spec.as_ref()?.orchestration.as_ref());
+        // A negative limit asks for all tasks.
+        usize::try_from(settings.map_or(DEFAULT_HISTORY, |own| own.task_history_retention_limit))
+    };
+    limit.map_or(MAX_HISTORY, |limit| limit.min(MAX_HISTORY))
 }

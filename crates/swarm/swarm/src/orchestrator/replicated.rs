@@ -1,5 +1,6 @@
 //! Replicated services: a number of tasks on any nodes.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -13,8 +14,8 @@ use super::slots::{Key, Tasks};
 use super::{restart_policy, slots, task, update};
 use crate::allocator::reserved_addresses;
 use crate::ext::{NodeExt, TaskExt};
-use crate::homes;
 use crate::pass::Pass;
+use crate::{homes, task_budget};
 
 pub fn reconcile(
     memory: &mut Memory,
@@ -23,15 +24,19 @@ pub fn reconcile(
 ) -> Result<(), Error> {
     let state = pass.state().clone();
     let atlas = homes::Atlas::new(&state);
+    let mut by_slot = LazyCell::new(|| slots::all(&state, service));
     for task in state
         .service_tasks(&service.id)
         .filter(|task| task.should_run())
     {
+        if pass.is_full() {
+            return Ok(());
+        }
         let node = state.nodes.get(&task.node_id);
         let evicted = !task.node_id.is_empty()
             && node.is_none_or(|node| node.evicts(task) && !atlas.outlasts_outage(task, node));
         if task.ended() || evicted {
-            restart(&mut memory.starts, pass, service, task)?;
+            restart(&mut memory.starts, pass, service, task, &mut by_slot)?;
         } else if atlas.must_follow(task) {
             // The restart policy does not apply, because the task has not ended by itself.
             pass.set_desired(&task.id, pb::TaskState::Shutdown)?;
@@ -65,16 +70,26 @@ pub fn reconcile(
         keys
     };
     for key in superfluous {
+        if pass.is_full() {
+            return Ok(());
+        }
         for task in slots.live.remove(&key).into_iter().flatten() {
             pass.set_desired(&task.id, pb::TaskState::Remove)?;
         }
     }
-    let free = with_data
-        .keys()
-        .copied()
-        .chain((1..).filter(|slot| !with_data.contains_key(slot)))
-        .filter(|slot| !slots.live.contains_key(&(*slot, String::new())));
-    for slot in free.take(replicas.saturating_sub(slots.live.len())) {
+    let missing = replicas.saturating_sub(slots.live.len());
+    let free: Vec<u64> = if task_budget::is_exceeded_by(&state, service) {
+        vacated(&slots.dead).take(missing).collect()
+    } else {
+        let others = (1..).filter(|slot| !with_data.contains_key(slot));
+        let all = with_data.keys().copied().chain(others);
+        let free = all.filter(|slot| !slots.live.contains_key(&(*slot, String::new())));
+        free.take(missing).collect()
+    };
+    for slot in free {
+        if pass.is_full() {
+            return Ok(());
+        }
         let old = slots
             .dead
             .remove(&(slot, String::new()))
@@ -86,9 +101,20 @@ pub fn reconcile(
         }
     }
     for task in slots.dead.into_values().flatten() {
+        if pass.is_full() {
+            return Ok(());
+        }
         pass.set_desired(&task.id, pb::TaskState::Remove)?;
     }
     update::run(memory, pass, service, &slots.live)
+}
+
+/// Returns the slots that have lost their task, other than by scaling down.
+fn vacated(dead: &BTreeMap<Key, Tasks>) -> impl Iterator<Item = u64> {
+    let is_removed = |task: &Arc<pb::Task>| task.desired_state() == pb::TaskState::Remove;
+    dead.iter()
+        .filter(move |(_, tasks)| !tasks.iter().any(is_removed))
+        .map(|((slot, _), _)| *slot)
 }
 
 /// Creates a task that starts as soon as its predecessor has stopped.

@@ -46,6 +46,9 @@ impl DelayedStarts {
         let state = pass.state().clone();
         let mut next_start: Option<SystemTime> = None;
         for (_, tasks) in slots::all(&state, service) {
+            if pass.is_full() {
+                break;
+            }
             for task in &tasks {
                 if task.desired_state() != pb::TaskState::Ready {
                     self.0.remove(&task.id);

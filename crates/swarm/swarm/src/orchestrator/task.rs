@@ -133,6 +133,9 @@ pub fn update_labels(
         .filter(|task| !task.ended());
     let outdated = tasks.filter(|task| !live(task.service_annotations.as_ref()).eq(live(wanted)));
     for id in Vec::from_iter(outdated.map(|task| task.id.clone())) {
+        if pass.is_full() {
+            break;
+        }
         pass.change_task(&id, |task| {
             let labels = &mut task.service_annotations.get_or_insert_default().labels;
             labels.retain(|key, _| needs_new_task(key));

@@ -99,6 +99,9 @@ fn advance(
         Ok(parallelism) => parallelism,
     };
     for key in dirty {
+        if pass.is_full() {
+            return Ok(());
+        }
         if progress.active.len() >= parallelism {
             break;
         }
@@ -153,6 +156,9 @@ fn stop_replaced_tasks(
     slots: &BTreeMap<Key, Tasks>,
 ) -> Result<(), Error> {
     for tasks in slots.values().filter(|tasks| tasks.len() > 1) {
+        if pass.is_full() {
+            break;
+        }
         let state = pass.state();
         let is_updated = |t: &&Arc<pb::Task>| {
             t.observed() == pb::TaskState::Running && !task::is_dirty(state, service, t)

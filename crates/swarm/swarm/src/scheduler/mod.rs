@@ -25,6 +25,7 @@ use crate::pass::Pass;
 use filter::Refusal;
 use home::Choice;
 use load::{Failures, Load, Loads};
+pub use spread::MAX_PREFERENCES;
 use spread::{Rank, Spread};
 
 #[derive(Default)]
@@ -137,7 +138,7 @@ impl Scheduler {
         let vacated = std::mem::take(&mut self.vacated);
         let successors = pass.take_tasks_in(&vacated, &mut self.unschedulable);
         self.pending.extend(successors);
-        if self.pending.is_empty() {
+        if self.pending.is_empty() || pass.is_full() {
             return Ok(());
         }
         let state = pass.state().clone();
@@ -149,6 +150,9 @@ impl Scheduler {
             let Some(task) = state.tasks.get(&id).filter(|task| is_pending(task)) else {
                 continue;
             };
+            if self.defers(pass, task) {
+                continue;
+            }
             tried.push(id);
             if !task.node_id.is_empty() {
                 self.check_preassigned(pass, &state, &mut loads, task)?;
@@ -169,6 +173,9 @@ impl Scheduler {
             tasks.sort_by_key(|task| (task.slot, &task.id));
             let mut free = Vec::new();
             for task in tasks {
+                if self.defers(pass, task) {
+                    continue;
+                }
                 if !homes::has_data(task) {
                     if !self.send_home(pass, &atlas, &mut loads, task, &[])? {
                         free.push(task);
@@ -195,6 +202,14 @@ impl Scheduler {
         }
         self.loads = loads;
         Ok(())
+    }
+
+    /// Leaves a task for the next pass if the batch is full.
+    fn defers(&mut self, pass: &Pass, task: &pb::Task) -> bool {
+        if pass.is_full() {
+            self.pending.insert(task.id.clone());
+        }
+        pass.is_full()
     }
 
     /// Assigns a task to the node of its data, or lets it wait for that. Returns false if it may go to any node.
@@ -279,6 +294,11 @@ impl Scheduler {
             spread.add(index, node, rank(node, load, present), present);
         }
         for (n, task) in tasks.iter().enumerate() {
+            if pass.is_full() {
+                self.pending
+                    .extend(tasks[n..].iter().map(|task| task.id.clone()));
+                break;
+            }
             // The filters cost far more than the ranks, so they see only the nodes whose turn it is.
             let refusal = |node: &pb::Node| {
                 let name = || Refusal::OldCopy(homes::node_name(state, &node.id).to_owned());
@@ -290,8 +310,10 @@ impl Scheduler {
                 let refusals: Vec<_> = nodes.iter().filter_map(|node| refusal(node)).collect();
                 let reason = filter::no_suitable_node(&refusals);
                 for task in &tasks[n..] {
-                    pass.set_error(&task.id, &reason)?;
-                    self.unschedulable.insert(task.id.clone());
+                    if !self.defers(pass, task) {
+                        pass.set_error(&task.id, &reason)?;
+                        self.unschedulable.insert(task.id.clone());
+                    }
                 }
                 return Ok(());
             };

@@ -6,6 +6,9 @@ use std::collections::{BTreeMap, BinaryHeap};
 use swarm_wire::pb;
 use swarm_wire::pb::placement_preference::Preference;
 
+/// The tree is walked by recursion, so further preferences of a stored service are ignored.
+pub const MAX_PREFERENCES: usize = 64;
+
 /// The node with the smallest rank is chosen first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
@@ -40,7 +43,11 @@ impl<'a> Spread<'a> {
             Some(over.spread_descriptor.as_str())
         };
         Self {
-            labels: preferences.iter().filter_map(label).collect(),
+            labels: preferences
+                .iter()
+                .filter_map(label)
+                .take(MAX_PREFERENCES)
+                .collect(),
             root: Branch::default(),
         }
     }

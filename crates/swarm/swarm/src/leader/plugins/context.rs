@@ -9,7 +9,6 @@ use raft_store::Store;
 use tokio::sync::{mpsc, watch};
 
 use crate::allocator::Answer;
-use crate::id::new_id;
 use crate::leader::background::Background;
 use crate::pass::Pass;
 use crate::plugins::{Failure, NetworkPlugins};
@@ -53,13 +52,7 @@ impl Context {
         change: impl FnOnce(&mut Pass) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         self.store
-            .update(|tx| {
-                change(&mut Pass {
-                    tx,
-                    now: SystemTime::now(),
-                    new_id: &mut new_id,
-                })
-            })
+            .update(|tx| Pass::once(tx, SystemTime::now(), change))
             .await
     }
 }

@@ -9,22 +9,27 @@
 //!
 //! A new service of twenty replicas is created, addressed and scheduled in a single commit. [`Reconciler`] does no I/O: it gets a
 //! state, the time and a source of ids, and writes to a transaction.
+//!
+//! Invariant: **a pass writes a bounded batch.** Other transactions get their turn before the next one.
 
 use std::time::{Duration, SystemTime};
 
 use ipnet::IpNet;
-use raft_store::{Error, State, Store};
+use raft_store::{Error, State, Store, Tx};
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::background::Background;
 use super::plugins::Link;
 use crate::allocator::Allocator;
-use crate::id::new_id;
 use crate::orchestrator::Orchestrator;
-use crate::pass::Pass;
+use crate::pass::{Batch, Pass};
 use crate::scheduler::Scheduler;
 
 /// Maximum number of rounds in one pass, more than any change should need. Whatever is left is done in the next pass.
 const MAX_ROUNDS: usize = 32;
+
+/// The orchestrator's writes in one pass. Allocator and scheduler get twice as many, so that they keep up with it.
+const BATCH: usize = 1000;
 
 /// Pause after a failed commit.
 const RETRY: Duration = Duration::from_secs(1);
@@ -61,6 +66,9 @@ impl Reconciler {
         }
         self.unconfirmed = true;
         self.last_run = Some(pass.now);
+        let mut orchestrating = Batch::new(BATCH);
+        let mut allocating = Batch::new(2 * BATCH);
+        let mut scheduling = Batch::new(2 * BATCH);
         for round in 0..MAX_ROUNDS {
             let state = pass.state().clone();
             for change in self.seen.diff(&state) {
@@ -70,16 +78,24 @@ impl Reconciler {
             }
             self.seen = state;
             let writes = pass.tx.writes();
-            self.orchestrator.run(pass)?;
-            self.allocator.run(pass, &self.excluded)?;
-            self.scheduler.run(pass)?;
+            pass.within(&mut orchestrating, |pass| self.orchestrator.run(pass))?;
+            pass.within(&mut allocating, |pass| {
+                self.allocator.run(pass, &self.excluded)
+            })?;
+            pass.within(&mut scheduling, |pass| self.scheduler.run(pass))?;
+            let batches = [orchestrating, allocating, scheduling];
+            if pass.tx.writes() == writes && batches.into_iter().any(Batch::is_spent) {
+                return Ok(Some(pass.now));
+            }
             // A task's successor has the first claim to what the task releases. So all others that
             // wait for addresses or resources are only served in a round that has nothing else to do.
             if pass.tx.writes() == writes {
                 self.allocator.retry_waiting();
-                self.allocator.run(pass, &self.excluded)?;
+                pass.within(&mut allocating, |pass| {
+                    self.allocator.run(pass, &self.excluded)
+                })?;
                 self.scheduler.retry_waiting();
-                self.scheduler.run(pass)?;
+                pass.within(&mut scheduling, |pass| self.scheduler.run(pass))?;
             }
             if pass.tx.writes() == writes {
                 self.orchestrator.unblock_updates(pass, |new, old| {
@@ -135,15 +151,7 @@ async fn run_passes(
                 .allocator
                 .handle_answer(answer, SystemTime::now());
         }
-        let committed = store
-            .update(|tx| {
-                reconciler.run(&mut Pass {
-                    tx,
-                    now: SystemTime::now(),
-                    new_id: &mut new_id,
-                })
-            })
-            .await;
+        let committed = store.update(|tx| run_pass(&mut reconciler, tx)).await;
         let next_run = match committed {
             Ok(next_run) => {
                 reconciler.confirm();
@@ -175,6 +183,16 @@ async fn run_passes(
             }
         }
     }
+}
+
+/// Runs a pass. With many tasks it takes a while, in which another thread answers heartbeats and requests.
+fn run_pass(reconciler: &mut Reconciler, tx: &mut Tx) -> Result<Option<SystemTime>, Error> {
+    let is_long = tx.state().tasks.len() >= BATCH / 2;
+    let mut run = || Pass::once(tx, SystemTime::now(), |pass| reconciler.run(pass));
+    if is_long && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
+        return tokio::task::block_in_place(run);
+    }
+    run()
 }
 
 #[cfg(test)]

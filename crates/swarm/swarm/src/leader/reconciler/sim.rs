@@ -144,26 +144,30 @@ impl Simulation {
     /// Runs the reconciler until it changes nothing more. Returns the number of commits.
     pub fn settle(&mut self) -> usize {
         for commits in 0..20 {
-            let mut tx = Tx::new(self.state.clone(), self.now);
-            let ids = &mut self.ids;
-            let next_run = self.reconciler.run(&mut Pass {
-                tx: &mut tx,
-                now: self.now,
-                new_id: &mut || {
-                    *ids += 1;
-                    format!("t{ids:04}")
-                },
-            });
-            self.next_run = next_run.unwrap();
-            let quiet = tx.is_empty();
-            self.state = self.state.commit(tx).unwrap();
-            self.reconciler.confirm();
-            self.check();
-            if quiet {
+            if !self.pass() {
                 return commits;
             }
         }
         panic!("the reconciler changes objects again and again");
+    }
+
+    /// Runs one pass of the reconciler. Returns whether it has changed something.
+    pub fn pass(&mut self) -> bool {
+        let mut tx = Tx::new(self.state.clone(), self.now);
+        let ids = &mut self.ids;
+        let mut new_id = || {
+            *ids += 1;
+            format!("t{ids:04}")
+        };
+        let next_run = self
+            .reconciler
+            .run(&mut Pass::new(&mut tx, self.now, &mut new_id));
+        self.next_run = next_run.unwrap();
+        let is_quiet = tx.is_empty();
+        self.state = self.state.commit(tx).unwrap();
+        self.reconciler.confirm();
+        self.check();
+        !is_quiet
     }
 
     /// Moves each task on a node that is up to its next state.

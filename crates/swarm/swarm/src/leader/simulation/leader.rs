@@ -228,11 +228,9 @@ impl Leader {
             Job::NodeDown(Event::Orphaned { node_id }) => node_status::orphan_tasks(tx, node_id),
             Job::Change(_, operation) => operation.run(tx, &network.id()),
             Job::Reconcile => {
-                let mut pass = Pass {
-                    tx,
-                    now: network.system_time(),
-                    new_id: &mut || network.id(),
-                };
+                let now = network.system_time();
+                let mut new_id = || network.id();
+                let mut pass = Pass::new(tx, now, &mut new_id);
                 self.next_run = self.reconciler.run(&mut pass)?;
                 Ok(())
             }

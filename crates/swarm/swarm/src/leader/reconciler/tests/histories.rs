@@ -269,14 +269,12 @@ fn perform(sim: &mut Simulation, op: &Op) {
             // The transaction of this pass is never committed.
             let mut tx = raft_store::Tx::new(sim.state.clone(), sim.now);
             let mut n = 0;
-            let written = sim.reconciler.run(&mut crate::pass::Pass {
-                tx: &mut tx,
-                now: sim.now,
-                new_id: &mut || {
-                    n += 1;
-                    format!("lost{n}")
-                },
-            });
+            let mut new_id = || {
+                n += 1;
+                format!("lost{n}")
+            };
+            let mut pass = crate::pass::Pass::new(&mut tx, sim.now, &mut new_id);
+            let written = sim.reconciler.run(&mut pass);
             written.unwrap();
         }
     }

@@ -2,6 +2,7 @@
 
 mod allocation;
 mod blocked_updates;
+mod budgets;
 mod fixed_addresses;
 mod histories;
 mod homes;
