@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use engine_types::reference::is_exact;
-use engine_types::{Error, Filters, Result, swarm as api};
+use engine_types::{Error, ErrorKind, Filters, Result, swarm as api};
+use raft_store::{Kind, State};
 use swarm::homes;
 use swarm_wire::pb;
 
@@ -13,6 +14,9 @@ use crate::labels::balance::balance;
 use crate::labels::publish::publish_options;
 use crate::node::Cluster;
 use crate::{convert, errors};
+
+/// How many random names a new service tries.
+const NAME_ATTEMPTS: u32 = 10;
 
 /// The parameter `registryAuthFrom`.
 #[derive(Clone, Copy, PartialEq)]
@@ -63,9 +67,27 @@ impl Cluster {
         mut spec: api::ServiceSpec,
         registry_auth: &str,
     ) -> Result<api::ServiceCreateResponse> {
-        if spec.annotations.name.is_empty() {
-            spec.annotations.name = engine::random_name(0)?;
+        if !spec.annotations.name.is_empty() {
+            return self.create_named_service(spec, registry_auth).await;
         }
+        let mut attempts = 1;
+        loop {
+            spec.annotations.name = free_name(&self.view().await?)?;
+            match self.create_named_service(spec.clone(), registry_auth).await {
+                // Another request has taken the name meanwhile.
+                Err(error) if error.kind == ErrorKind::Conflict && attempts < NAME_ATTEMPTS => {
+                    attempts += 1;
+                }
+                created => return created,
+            }
+        }
+    }
+
+    async fn create_named_service(
+        &self,
+        spec: api::ServiceSpec,
+        registry_auth: &str,
+    ) -> Result<api::ServiceCreateResponse> {
         let mut spec = self.service_spec(spec).await?;
         let mut warnings = self.check_policy_labels(&spec, None)?;
         if let Some(container) = container_spec(&mut spec) {
@@ -235,6 +257,17 @@ impl Cluster {
     }
 }
 
+/// Returns a random name that no service has.
+fn free_name(view: &State) -> Result<String> {
+    for attempt in 0..NAME_ATTEMPTS {
+        let name = engine::random_name(attempt)?;
+        if view.id_of(Kind::Service, &name).is_none() {
+            return Ok(name);
+        }
+    }
+    Ok(swarm::id::new_id())
+}
+
 fn add_warnings(warnings: &mut Option<Vec<String>>, more: Vec<String>) {
     if !more.is_empty() {
         warnings.get_or_insert_default().extend(more);
@@ -252,4 +285,25 @@ fn pull_options(registry_auth: &str) -> Option<pb::container_spec::PullOptions> 
     (!registry_auth.is_empty()).then(|| pb::container_spec::PullOptions {
         registry_auth: registry_auth.to_owned(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_random_name_is_not_one_that_is_taken() {
+        let mut tx = raft_store::Tx::new(State::default(), std::time::UNIX_EPOCH);
+        // Among so many names without a number, some would be equal.
+        for id in 0..1000 {
+            let mut spec = pb::ServiceSpec::default();
+            spec.annotations.get_or_insert_default().name = free_name(tx.state()).unwrap();
+            let service = pb::Service {
+                id: id.to_string(),
+                spec: Some(spec),
+                ..Default::default()
+            };
+            tx.create(service).unwrap();
+        }
+    }
 }
