@@ -50,6 +50,8 @@ impl Kind {
 pub struct Holdings {
     pub containers: Vec<container::Summary>,
     pub volumes: Vec<String>,
+    /// A plugin has not answered, so the volumes that were seen before may still exist.
+    pub may_lack_volumes: bool,
     pub networks: Vec<network::Inspect>,
 }
 
@@ -105,6 +107,9 @@ impl Holdings {
                 .into_iter()
                 .map(|network| (format!("network/{}", network.id), network.name)),
         );
+        if self.may_lack_volumes {
+            held.extend(entries.extract_if(.., |key, _| key.starts_with("volume/")));
+        }
 
         entries.retain(|key, _| {
             !matches!(

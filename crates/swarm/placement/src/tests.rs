@@ -266,3 +266,17 @@ fn a_request_reads_back_as_it_was_sent() {
     assert_eq!(shown["Config"]["Env"], sent["Env"]);
     assert_eq!(shown["HostConfig"]["Binds"], sent["HostConfig"]["Binds"]);
 }
+
+#[test]
+fn an_incomplete_listing_removes_no_volume_from_the_index() {
+    let listing = |name: &str, may_lack_volumes| Holdings {
+        volumes: vec![name.into()],
+        may_lack_volumes,
+        ..Holdings::default()
+    };
+    let first = listing("a", false).entries(None, 1);
+    let second = listing("b", true).entries(Some(&first), 2);
+    assert!(second.keys().eq(["volume/a", "volume/b"]));
+    let third = listing("b", false).entries(Some(&second), 3);
+    assert!(third.keys().eq(["volume/b"]));
+}

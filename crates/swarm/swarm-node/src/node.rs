@@ -212,7 +212,10 @@ impl LocalNode {
 
     /// Whether the files of a membership exist. If this node is not a member all the same, the membership could not be resumed.
     pub fn has_stored_membership(&self) -> bool {
-        state_file::path(&self.config.dir).exists()
+        // A file that cannot be examined may well be there.
+        state_file::path(&self.config.dir)
+            .try_exists()
+            .unwrap_or(true)
     }
 
     /// Fails if this node is in a swarm, or joining one, or could not resume its membership: joining another swarm would

@@ -96,6 +96,11 @@ impl Cluster {
 
     /// Lists what the nodes say that they have, and what is recorded of those that say nothing.
     pub async fn volume_copies(&self) -> Result<Vec<VolumeCopy>> {
+        self.volume_copies_with(&[]).await
+    }
+
+    /// Like [`Self::volume_copies`], but fails unless the `required` nodes have listed their volumes.
+    pub(super) async fn volume_copies_with(&self, required: &[String]) -> Result<Vec<VolumeCopy>> {
         let view = self.manager()?.view();
         let used = homes::volumes(&view, []).into_iter();
         let used = used.filter(|(_, holding)| !holding.is_of_image);
@@ -112,6 +117,12 @@ impl Cluster {
             self.ask_ready_nodes::<NodeFindings>(&view, &about_places),
             self.ask_ready_nodes::<Vec<(ImageVolume, bool)>>(&view, &Question::AllImageVolumes),
         )?;
+        if let Some(silent) = required.iter().find(|node| !listed.contains_key(*node)) {
+            let name = homes::node_name(&view, silent);
+            return Err(Error::unavailable(format!(
+                "node {name} has not listed its volumes in time"
+            )));
+        }
         let mut found = Vec::new();
         for (node, volumes) in &listed {
             found.extend(volumes.keys().map(|place| (place.clone(), node.clone())));

@@ -21,6 +21,7 @@ impl Cluster {
             return Ok(swarm::assess_leaving(&view, &ids, None));
         }
         // Silence must not be taken for a node without data.
+        let mut required = Vec::new();
         for node in self.engines()? {
             if node.is_ready && node.is_offered && ids.contains(&node.id) {
                 let question = Question::Volumes {
@@ -28,6 +29,7 @@ impl Cluster {
                 };
                 self.ask_one::<IgnoredAny>(&node.id, &question, LONG_WAIT)
                     .await?;
+                required.push(node.id);
             }
         }
         let question = Question::Places {
@@ -38,7 +40,7 @@ impl Cluster {
         for (node, found) in self.ask(ids.clone(), &question, LONG_WAIT).await? {
             survey.folders.insert(node, found.unwrap_or_default());
         }
-        survey.copies = self.volume_copies().await?;
+        survey.copies = self.volume_copies_with(&required).await?;
         Ok(swarm::assess_leaving(&view, &ids, Some(&survey)))
     }
 }

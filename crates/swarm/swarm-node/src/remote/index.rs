@@ -111,6 +111,7 @@ async fn holdings(nodes: &NodeClient, node: &NodeEngine) -> Result<Holdings> {
         nodes.ask::<ListResponse>(&node.id, Method::GET, "/volumes"),
         nodes.ask(&node.id, Method::GET, &local_networks),
     )?;
+    let may_lack_volumes = listed.warnings.is_some_and(|warnings| !warnings.is_empty());
     let volumes = listed
         .volumes
         .into_iter()
@@ -119,6 +120,7 @@ async fn holdings(nodes: &NodeClient, node: &NodeEngine) -> Result<Holdings> {
     Ok(Holdings {
         containers,
         volumes,
+        may_lack_volumes,
         networks,
     })
 }

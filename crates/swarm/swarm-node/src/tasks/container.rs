@@ -239,7 +239,11 @@ impl TaskController for ContainerTask {
     async fn wait(&mut self) -> Result<(), TaskError> {
         let (_, mut events) = self.context.engine.events().subscribe();
         loop {
-            let state = self.state().await.map_err(|_| removed())?;
+            let state = match self.state().await {
+                Ok(state) => state,
+                Err(error) if error.kind == ErrorKind::NotFound => return Err(removed()),
+                Err(error) => return Err(temporary(error)),
+            };
             check(&state)?;
             if !state.running {
                 return Ok(());

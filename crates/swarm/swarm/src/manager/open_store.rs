@@ -1,6 +1,7 @@
 //! Opens the managers' store: on this node's disk, or in the external store that the daemon was started with.
 
 use std::fs;
+use std::io::ErrorKind;
 
 use raft_store::{Member, Message, Start, Store};
 use swarm_wire::pb;
@@ -21,8 +22,13 @@ pub(super) async fn open(
 ) -> Result<(Store, mpsc::Receiver<Message>), Error> {
     let dir = config.dir.join("raft");
     let file = dir.join(EXTERNAL);
+    let stored = match fs::read_to_string(&file) {
+        Ok(location) => Some(location),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => return Err(Error::Other(format!("{}: {error}", file.display()))),
+    };
     let Some(external) = &config.external else {
-        if let Ok(location) = fs::read_to_string(&file) {
+        if let Some(location) = stored {
             return Err(Error::Other(format!(
                 "this swarm's managers keep their objects in {location}: start the daemon with --swarm-store={location}"
             )));
@@ -36,7 +42,7 @@ pub(super) async fn open(
             addr,
             status: None,
         }),
-        Start::Again if !file.exists() => {
+        Start::Again if stored.is_none() => {
             return Err(Error::Other(
                 "this swarm's managers keep their objects themselves: start the daemon without --swarm-store".into(),
             ));
