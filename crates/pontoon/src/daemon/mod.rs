@@ -41,6 +41,7 @@ mod network_setup;
 mod reload;
 mod signals;
 mod subnet_lease;
+mod threads;
 pub mod without_engine;
 
 use self::api_servers::ApiServers;
@@ -84,12 +85,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
     ulimits::raise_open_files(&mut settings.container_defaults.ulimits)?;
     // Containers must be able to read files like /etc/hosts, whatever umask the daemon was started with.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-    let threads = std::thread::available_parallelism().map_or(2, |n| n.get().clamp(2, 4));
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads)
-        .enable_all()
-        .build()?;
-    runtime.spawn(keep_blocking_thread());
+    let runtime = threads::start().context("cannot start the daemon's threads")?;
     let served = runtime.block_on(serve(&settings, matches, log_level));
     logging::end();
     drop(runtime);
@@ -97,15 +93,6 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         systemd::avoid_start_limit();
     }
     served
-}
-
-/// Without pids, `spawn_blocking` panics if its pool is empty, but only queues the work if the pool has a thread. An idle thread ends
-/// after ten seconds.
-async fn keep_blocking_thread() {
-    loop {
-        let _ = tokio::spawn(async { tokio::task::spawn_blocking(|| {}).await }).await;
-        tokio::time::sleep(std::time::Duration::from_secs(5)).await;
-    }
 }
 
 /// Records the former behaviour at the first start after an upgrade, and returns the settings that apply then.
