@@ -79,6 +79,30 @@ pub fn page_not_found() -> Response {
     json(StatusCode::NOT_FOUND, &Message { message })
 }
 
+/// What an answer lacks, such as the part of a silent node. Each warning is sent as a header.
+#[derive(Default)]
+pub struct Warnings(pub Vec<String>);
+
+/// Clients limit the number and the size of headers.
+const MAX_WARNINGS: usize = 20;
+const MAX_WARNING_LENGTH: usize = 200;
+
+impl Warnings {
+    pub fn reply(&self, body: &impl Serialize) -> Reply {
+        Ok(self.attach(ok(body)?))
+    }
+
+    pub fn attach(&self, mut response: Response) -> Response {
+        for warning in self.0.iter().take(MAX_WARNINGS) {
+            let warning = String::from_iter(warning.chars().take(MAX_WARNING_LENGTH));
+            if let Ok(warning) = HeaderValue::try_from(warning) {
+                response.headers_mut().append("pontoon-warning", warning);
+            }
+        }
+        response
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

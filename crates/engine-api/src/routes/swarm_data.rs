@@ -18,7 +18,7 @@ use crate::backend::Api;
 use crate::body::json_lines;
 use crate::client::FromManager;
 use crate::params::Params;
-use crate::reply::{Reply, no_content, ok};
+use crate::reply::{Reply, Warnings, no_content};
 use crate::routing::{get, post};
 
 pub fn routes() -> Router<Api> {
@@ -31,7 +31,8 @@ pub fn routes() -> Router<Api> {
 }
 
 async fn volumes(State(api): State<Api>) -> Reply {
-    ok(&api.backend.cluster.volume_copies().await?)
+    let (copies, warnings) = api.backend.cluster.volume_copies(&[]).await?;
+    Warnings(warnings).reply(&copies)
 }
 
 async fn release(State(api): State<Api>, params: Params) -> Reply {

@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use axum::http::{HeaderValue, Method};
-use axum::response::Response;
+use axum::http::Method;
 use engine_types::{Error, ErrorKind, Filters, Result};
-use serde::Serialize;
 use serde_json::Value;
 use swarm_node::NodeEngine;
 use swarm_node::remote::{Answers, LISTING_TIMEOUT, LONG_WAIT, filters_parameter};
@@ -14,39 +12,19 @@ use swarm_node::remote::{Answers, LISTING_TIMEOUT, LONG_WAIT, filters_parameter}
 use super::messages::{items, text};
 use crate::backend::Api;
 use crate::remote::{Nodes, manager_client};
-use crate::reply::{Reply, ok};
+pub use crate::reply::Warnings;
 
 /// How long a node may measure, delete or download files.
 pub const WORK_TIMEOUT: Duration = Duration::from_secs(1800);
-/// Clients limit the number and the size of headers.
-const MAX_WARNINGS: usize = 20;
-const MAX_WARNING_LENGTH: usize = 200;
 
 /// The answers of the nodes, in the order of their names.
 pub type Parts = Vec<(NodeEngine, Value)>;
-
-#[derive(Default)]
-pub struct Warnings(pub Vec<String>);
 
 impl Warnings {
     /// Warns of the nodes that could not say whether they have an object.
     pub fn unless_not_found(mut failed: Vec<(NodeEngine, Error)>) -> Self {
         failed.retain(|(_, error)| error.kind != ErrorKind::NotFound);
         Self(failed.into_iter().map(|(_, error)| error.message).collect())
-    }
-
-    pub fn reply(&self, body: &impl Serialize) -> Reply {
-        Ok(self.attach(ok(body)?))
-    }
-
-    pub fn attach(&self, mut response: Response) -> Response {
-        for warning in self.0.iter().take(MAX_WARNINGS) {
-            let warning = String::from_iter(warning.chars().take(MAX_WARNING_LENGTH));
-            if let Ok(warning) = HeaderValue::try_from(warning) {
-                response.headers_mut().append("pontoon-warning", warning);
-            }
-        }
-        response
     }
 }
 

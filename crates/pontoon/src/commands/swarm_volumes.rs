@@ -2,16 +2,20 @@
 
 use anyhow::{Result, bail};
 use clap::ArgMatches;
-use encodings::percent;
+use encodings::{percent, printable};
 use engine_types::pontoon::{MoveProgress, VolumeCopy};
 use tokio::io::AsyncBufReadExt as _;
 
-use super::client::{block_on, host, request, wants_json};
-use super::table::{Table, print_all, printable};
+use super::client::{TIMEOUT, block_on, host, wants_json};
+use super::table::{Table, print_all};
 
 pub fn run(matches: &ArgMatches) -> Result<()> {
-    let copies: Vec<VolumeCopy> =
-        serde_json::from_slice(&request(matches, "GET", "/pontoon/volumes")?)?;
+    let host = host(matches)?;
+    let (body, warnings) = block_on(api_client::list(&host, "/pontoon/volumes", TIMEOUT))?;
+    for warning in warnings {
+        eprintln!("warning: {}", printable(&warning));
+    }
+    let copies: Vec<VolumeCopy> = serde_json::from_slice(&body)?;
     if wants_json(matches) {
         return Ok(print_all(&(serde_json::to_string(&copies)? + "\n"))?);
     }
@@ -28,7 +32,7 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
             Some(false) => "none",
             None => "unknown",
         };
-        rows.push([&copy.name, &node, data, &copy.users.join(", ")].map(printable));
+        rows.push([&copy.name, &node, data, &copy.users.join(", ")].map(String::from));
     }
     let mut table = Table {
         widths: [0; 4],

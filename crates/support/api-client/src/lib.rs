@@ -83,6 +83,17 @@ pub async fn ask_with_json(
     Ok(exchange(host, request, timeout).await?.into_body())
 }
 
+/// Gets a listing, and the daemon's warnings about what it lacks.
+pub async fn list(host: &str, path: &str, timeout: Duration) -> Result<(Vec<u8>, Vec<String>)> {
+    let request = Request::get(path)
+        .header(HOST, "docker")
+        .body(String::new())?;
+    let (head, body) = exchange(host, request, timeout).await?.into_parts();
+    let warnings = head.headers.get_all("pontoon-warning").into_iter();
+    let warnings = warnings.map(|text| String::from_utf8_lossy(text.as_bytes()).into_owned());
+    Ok((body, warnings.collect()))
+}
+
 /// Sends a POST request, after which the connection is a byte stream.
 pub async fn upgrade(host: &str, path: &str, timeout: Duration) -> Result<impl Stream + use<>> {
     let request = Request::post(path)

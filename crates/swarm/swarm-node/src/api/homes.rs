@@ -95,12 +95,11 @@ impl Cluster {
     }
 
     /// Lists what the nodes say that they have, and what is recorded of those that say nothing.
-    pub async fn volume_copies(&self) -> Result<Vec<VolumeCopy>> {
-        self.volume_copies_with(&[]).await
-    }
-
-    /// Like [`Self::volume_copies`], but fails unless the `required` nodes have listed their volumes.
-    pub(super) async fn volume_copies_with(&self, required: &[String]) -> Result<Vec<VolumeCopy>> {
+    /// Returns a warning for each of these, and fails if one of them is `required`.
+    pub async fn volume_copies(
+        &self,
+        required: &[String],
+    ) -> Result<(Vec<VolumeCopy>, Vec<String>)> {
         let view = self.manager()?.view();
         let used = homes::volumes(&view, []).into_iter();
         let used = used.filter(|(_, holding)| !holding.is_of_image);
@@ -156,7 +155,12 @@ impl Cluster {
         }
         copies.extend(image_volume_copies(&view, &unnamed));
         copies.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
-        Ok(copies)
+        let silent = view.nodes.keys().filter(|node| !listed.contains_key(*node));
+        let warning = |node: &String| {
+            let name = homes::node_name(&view, node);
+            format!("node {name} has not listed its volumes: only those on record are shown")
+        };
+        Ok((copies, silent.map(warning).collect()))
     }
 
     pub(super) async fn change_records(

@@ -40,7 +40,7 @@ impl Cluster {
         for (node, found) in self.ask(ids.clone(), &question, LONG_WAIT).await? {
             survey.folders.insert(node, found.unwrap_or_default());
         }
-        survey.copies = self.volume_copies_with(&required).await?;
+        (survey.copies, _) = self.volume_copies(&required).await?;
         Ok(swarm::assess_leaving(&view, &ids, Some(&survey)))
     }
 }
