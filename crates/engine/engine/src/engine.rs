@@ -7,13 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use engine_types::container::HostConfig;
-use engine_types::{Error, Result};
-use parking_lot::Mutex;
+use engine_types::{Error, ErrorKind, Result};
 use registry::Registries;
 use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::database::{Records, Write};
+use crate::database::{CONTAINERS, Records, Write};
 use crate::error::{Doing, blocking};
 use crate::events::Events;
 use crate::image::download::Downloads;
@@ -29,7 +28,7 @@ use crate::spec::cdi;
 use crate::spec::seccomp;
 use crate::state::container::Container;
 use crate::state::containers::Containers;
-use crate::state::exec::Exec;
+use crate::state::execs::Execs;
 use crate::volume::store::Volumes;
 
 /// A handle on the engine; clones share one engine.
@@ -58,7 +57,7 @@ pub(crate) struct Inner {
     pub containers: Containers,
     pub logs: Watches,
     pub plugin_logs: PluginLogs,
-    pub execs: Mutex<BTreeMap<String, Arc<Exec>>>,
+    pub execs: Execs,
     /// True after `shutdown`: the next daemon deals with exits and restarts.
     pub closing: watch::Sender<bool>,
     /// The host shuts down: no container starts any more.
@@ -86,28 +85,46 @@ impl Inner {
     }
 
     /// Queues the record to be written; the future resolves when it is on disk. After a failure,
-    /// the record is written as soon as the disk takes it.
+    /// the record is written as soon as the disk takes it. Fails if the container was removed.
     pub fn save(
         &self,
         container: &Container,
     ) -> Result<impl Future<Output = Result<()>> + Send + 'static + use<>> {
-        let write = container.with(|record| Write::container(&container.id, record))?;
-        Ok(self.store.write_or_retry(write))
+        container.unless_deleted(|record| {
+            let write = Write::container(&container.id, record)?;
+            Ok(self.store.write_or_retry(write))
+        })?
     }
 
     /// Like [`Self::save`], for a record that is newer than the one in memory.
-    pub async fn save_record(&self, id: &str, record: &Record) -> Result<()> {
-        self.store
-            .write_or_retry(Write::container(id, record)?)
-            .await
+    pub async fn save_record(&self, container: &Container, record: &Record) -> Result<()> {
+        let write = Write::container(&container.id, record)?;
+        let saved = container.unless_deleted(|_| self.store.write_or_retry(write))?;
+        saved.await
     }
 
     /// Queues the record to be written, and does not wait for the disk.
     pub fn save_soon(&self, container: &Container) {
-        match self.save(container) {
-            Ok(saved) => drop(saved),
-            Err(error) => tracing::error!(id = container.id, %error, "failed to save container"),
+        if let Err(error) = self.save(container)
+            && error.kind != ErrorKind::NotFound
+        {
+            tracing::error!(id = container.id, %error, "failed to save container");
         }
+    }
+
+    /// Deletes the record from the disk. No write of it can follow, unless this fails.
+    pub async fn delete_record(&self, container: &Container) -> Result<()> {
+        container.set_deleted(true);
+        let deletion = Write {
+            table: CONTAINERS,
+            key: container.id.clone(),
+            value: None,
+        };
+        let deleted = self.store.write(vec![deletion]).await;
+        if deleted.is_err() {
+            container.set_deleted(false);
+        }
+        deleted
     }
 
     /// Publishes a container event with Docker's attributes: image, name, labels, and `more`.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use engine_types::{Error, Result};
-use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use crate::config::Config;
@@ -22,6 +21,7 @@ use crate::metrics::Metrics;
 use crate::plugin::host::PluginHost;
 use crate::runtime::{apparmor, cgroup, exit_codes};
 use crate::state::containers::Containers;
+use crate::state::execs::Execs;
 use crate::volume::sources;
 use crate::volume::store::Volumes;
 
@@ -93,7 +93,7 @@ impl Engine {
                 containers: Containers::default(),
                 logs: Watches::default(),
                 plugin_logs,
-                execs: Mutex::default(),
+                execs: Execs::default(),
                 closing: watch::Sender::new(false),
                 host_stopping: Default::default(),
             }),

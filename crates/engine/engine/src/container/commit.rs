@@ -152,7 +152,9 @@ impl Engine {
         if !mark.exists() {
             return;
         }
-        let _lock = container.lifecycle.lock().await;
+        let Ok(_lock) = container.lock_lifecycle().await else {
+            return;
+        };
         let runtime = container.with(|record| record.host_config.runtime.clone());
         let resume = ["resume", &container.id];
         if let Err(error) = self.inner.runtimes.run(&runtime, &resume).await {

@@ -97,7 +97,10 @@ impl Engine {
         let process = {
             // The lock lets a start that is under way finish, so that there is a process to signal. `manually_stopped` must
             // be set before the exit is handled.
-            let _lock = container.lifecycle.lock().await;
+            let Ok(_lock) = container.lock_lifecycle().await else {
+                // A removed container has stopped.
+                return Ok(());
+            };
             self.cancel_restart(container);
             if !self.inner.is_host_stopping() {
                 container.change(|record| record.state.manually_stopped = true);
@@ -230,7 +233,7 @@ impl Engine {
 
     pub async fn pause(&self, id: &str, pause: bool) -> Result<()> {
         let container = self.inner.containers.find(id)?;
-        let _lock = container.lifecycle.lock().await;
+        let _lock = container.lock_lifecycle().await?;
         let process = container.running()?;
         let paused = container.with(|record| record.state.paused);
         match (pause, paused) {

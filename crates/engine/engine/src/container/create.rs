@@ -159,7 +159,7 @@ impl Engine {
         let name = record.name.clone();
         let created = self.create_files(&id, record, writable_submounts).await;
         let container = created.inspect_err(|_| {
-            inner.containers.release(&name);
+            inner.containers.release(&name, &id);
             remove_dir(&inner.data_dir(&id));
         })?;
         inner.event(&container, "create", &[]);

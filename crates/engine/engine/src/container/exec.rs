@@ -41,18 +41,16 @@ impl Engine {
         }
         let id = engine_types::id::random()?;
         let exec = Arc::new(Exec::new(id, container.id.clone(), options));
+        container.unless_deleted(|_| self.inner.execs.insert(exec.clone()))?;
         let event = format!("exec_create: {}", exec.command());
         self.inner
             .event(&container, &event, &[("execID", exec.id.clone())]);
-        let mut execs = self.inner.execs.lock();
-        execs.retain(|_, exec| !exec.is_outdated());
-        execs.insert(exec.id.clone(), exec.clone());
         Ok(exec.id.clone())
     }
 
     /// Reserves an exec for its one start. Fails if it cannot start now.
     pub fn exec_claim(&self, exec: &str) -> Result<ClaimedExec> {
-        let exec = self.find_exec(exec)?;
+        let exec = self.inner.execs.find(exec)?;
         let container = self.inner.containers.find(&exec.container)?;
         check_running(&container)?;
         if !exec.claim() {
@@ -214,7 +212,7 @@ impl Engine {
     }
 
     pub async fn exec_resize(&self, exec: &str, height: u16, width: u16) -> Result<()> {
-        let exec = self.find_exec(exec)?;
+        let exec = self.inner.execs.find(exec)?;
         check_running(&*self.inner.containers.find(&exec.container)?)?;
         // Clients resize as soon as their request to start is answered, which is before the process runs.
         if !exec.is_running_soon(START_TIMEOUT).await {
@@ -225,7 +223,7 @@ impl Engine {
 
     /// `ExecInspect`, `ProcessConfig` and the flags that Docker shows.
     pub async fn exec_inspect(&self, exec: &str) -> Result<Value> {
-        let exec = self.find_exec(exec)?;
+        let exec = self.inner.execs.find(exec)?;
         self.inner.containers.find(&exec.container)?;
         let state = exec.state();
         let options = &exec.options;
@@ -256,15 +254,6 @@ impl Engine {
             "DetachKeys": options.detach_keys,
             "Pid": state.pid,
         }))
-    }
-
-    pub(crate) fn find_exec(&self, id: &str) -> Result<Arc<Exec>> {
-        self.inner
-            .execs
-            .lock()
-            .get(id)
-            .cloned()
-            .ok_or_else(|| Error::not_found(format!("No such exec instance: {id}")))
     }
 
     fn exec_bundle(&self, exec: &Exec) -> PathBuf {

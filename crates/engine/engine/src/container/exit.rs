@@ -89,7 +89,9 @@ impl Engine {
 
     /// Called when the container and its conmon have exited.
     async fn handle_exit(&self, container: &Arc<Container>) {
-        let lifecycle = container.lifecycle.lock().await;
+        let Ok(lifecycle) = container.lock_lifecycle().await else {
+            return;
+        };
         if container.process().is_none() || self.inner.is_closing() {
             return;
         }
@@ -106,7 +108,7 @@ impl Engine {
         let is_new_oom = end.oom_killed && !record.state.oom_killed;
         record_exit(&mut record, &end, restart);
         // Save first: `tear_down` removes the bundle, the only other place that knows the exit code.
-        if let Err(error) = self.inner.save_record(&container.id, &record).await {
+        if let Err(error) = self.inner.save_record(container, &record).await {
             tracing::error!(id = container.id, %error, "failed to save the container's exit code");
         }
         self.inner.tear_down(container).await;
@@ -163,7 +165,9 @@ impl Engine {
 
     /// Does nothing if the container has been stopped, started or removed, or has lost its restart policy.
     async fn restart_now(&self, container: &Arc<Container>) -> Result<()> {
-        let _lock = container.lifecycle.lock().await;
+        let Ok(_lock) = container.lock_lifecycle().await else {
+            return Ok(());
+        };
         if !container.awaits_restart() || container.process().is_some() {
             return Ok(());
         }

@@ -149,12 +149,12 @@ async fn probe(
         ..ExecOptions::default()
     };
     let id = engine.exec_create(&container.id, options).await?;
-    let exec = engine.find_exec(&id)?;
+    let exec = engine.inner.execs.find(&id)?;
     let mut output = Vec::new();
     // The timeout begins once the command runs: a slow start on a busy host is not the command's fault.
     let claimed = engine.exec_claim(&id);
     // Nobody inspects the exec of a check, and an image can ask for a check in each millisecond.
-    engine.inner.execs.lock().remove(&id);
+    engine.inner.execs.forget(&exec);
     let mut attached = claimed?.start(false, None).await;
     let mut read = std::pin::pin!(async {
         while let Some((_, bytes)) = attached.output.recv().await {

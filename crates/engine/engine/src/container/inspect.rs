@@ -32,13 +32,7 @@ impl Engine {
         };
         let mut argv = record.argv().into_iter();
         let path = argv.next().unwrap_or_default();
-        let execs: Vec<String> = inner
-            .execs
-            .lock()
-            .values()
-            .filter(|exec| exec.container == container.id && exec.pid().is_some())
-            .map(|exec| exec.id.clone())
-            .collect();
+        let execs = inner.execs.running(&container.id);
         let written = match size {
             true => {
                 Some(i64::try_from(inner.writable_size(&container.id).await).unwrap_or(i64::MAX))

@@ -38,9 +38,11 @@ impl Engine {
     /// containers that their restart policies want to run.
     pub(crate) async fn recover(
         &self,
-        records: Vec<(String, Record)>,
+        mut records: Vec<(String, Record)>,
     ) -> Result<Vec<Arc<Container>>> {
         let inner = &self.inner;
+        // Releases before 0.7.0 could store a removed container beside its successor. The later one gets the name.
+        records.sort_by_cached_key(|(_, record)| record.created.timestamp());
         for (id, mut record) in records {
             // Releases before 0.4.0 did not record a default runtime.
             let lacks_runtime = record.host_config.runtime.is_empty();
@@ -194,7 +196,7 @@ impl Engine {
             if was_running {
                 let end = read_end(&bundle);
                 container.change(|record| record_exit(record, &end, false));
-                if let Err(error) = inner.save_record(&container.id, &container.record()).await {
+                if let Err(error) = inner.save_record(container, &container.record()).await {
                     tracing::error!(id = container.id, %error, "failed to save the container's exit code");
                 }
                 let attributes = [("exitCode", end.code.to_string())];

@@ -8,7 +8,6 @@ use disk::Survives;
 use engine_types::{Error, Filters, Result};
 use retry::Backoff;
 
-use crate::database::{CONTAINERS, Write};
 use crate::engine::{Engine, Inner};
 use crate::error::blocking;
 use crate::files::directory::{has_entries, remove_dir};
@@ -91,7 +90,7 @@ impl Engine {
     ) -> Result<()> {
         // A start under way may get the lock first. Then the container is running, and is killed like any other.
         let _lock = loop {
-            let lifecycle = container.lifecycle.lock().await;
+            let lifecycle = container.lock_lifecycle().await?;
             if container.process().is_none() && !container.with(|r| r.state.restarting) {
                 break lifecycle;
             }
@@ -110,11 +109,6 @@ impl Engine {
         }
         let host = container.with(|record| record.host_config.clone());
         inner.remove_leftovers(&container.id, &host).await;
-        let deleted = Write {
-            table: CONTAINERS,
-            key: container.id.clone(),
-            value: None,
-        };
         let marked = inner.data_dir(&container.id);
         blocking(move || {
             if !is_disposable(&marked) {
@@ -124,13 +118,10 @@ impl Engine {
             Ok(())
         })
         .await?;
-        inner.store.write(vec![deleted]).await?;
+        inner.delete_record(container).await?;
         inner.containers.forget(container);
         container.waiting_clients.lock().clear();
-        inner
-            .execs
-            .lock()
-            .retain(|_, exec| exec.container != container.id);
+        inner.execs.forget_all(&container.id);
         let mounts = container.with(|record| record.mounts.clone());
         let auto = container.with(|record| record.host_config.auto_remove);
         let mounts = if volumes || auto { mounts } else { Vec::new() };

@@ -37,7 +37,7 @@ use crate::volume::propagation::check_propagation;
 impl Engine {
     pub async fn start_container(&self, id: &str) -> Result<()> {
         let container = self.inner.containers.find(id)?;
-        let _lock = container.lifecycle.lock().await;
+        let _lock = container.lock_lifecycle().await?;
         let state = container.with(|record| record.state.clone());
         if state.paused {
             return Err(Error::conflict(
@@ -60,7 +60,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Starts a container. The caller holds its `lifecycle` lock.
+    /// Starts a container. The caller holds [`Container::lock_lifecycle`].
     pub(crate) async fn start_locked(&self, container: &Arc<Container>) -> Result<()> {
         let begin = Instant::now();
         match self.start_process(container).await {
@@ -260,11 +260,7 @@ impl Engine {
         if !container.with(has_policy) {
             // After a crash, the next daemon sees that the container runs. Only the start time would be lost.
             self.inner.save_soon(container);
-        } else if let Err(error) = self
-            .inner
-            .save_record(&container.id, &container.record())
-            .await
-        {
+        } else if let Err(error) = self.inner.save_record(container, &container.record()).await {
             tracing::error!(id = container.id, %error, "after a power cut, the container may not restart");
         }
         container.phase.send_modify(|phase| phase.running = true);

@@ -22,7 +22,7 @@ impl Engine {
             ));
         }
         let name = names::validate(name)?;
-        let _lock = container.lifecycle.lock().await;
+        let _lock = container.lock_lifecycle().await?;
         let old = container.name();
         if old == name {
             return Err(Error::invalid(
@@ -36,11 +36,11 @@ impl Engine {
         if container.process().is_some()
             && let Err(error) = self.inner.networks.rename(&container.id, name).await
         {
-            self.inner.containers.release(name);
+            self.inner.containers.release(name, &container.id);
             return Err(error);
         }
         container.change(|record| name.clone_into(&mut record.name));
-        self.inner.containers.release(&old);
+        self.inner.containers.release(&old, &container.id);
         self.inner.save(&container)?.await?;
         self.inner
             .event(&container, "rename", &[("oldName", format!("/{old}"))]);
@@ -49,7 +49,7 @@ impl Engine {
 
     pub async fn update(&self, id: &str, update: ContainerUpdate) -> Result<Vec<String>> {
         let container = self.inner.containers.find(id)?;
-        let _lock = container.lifecycle.lock().await;
+        let _lock = container.lock_lifecycle().await?;
         let mut host = container.with(|record| record.host_config.clone());
         let new = &update.resources;
         let own = &mut host.resources;

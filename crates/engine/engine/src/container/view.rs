@@ -33,7 +33,7 @@ impl View {
         if path == Some("") {
             return Err(Error::invalid("bad parameter: the path is empty"));
         }
-        let lifecycle = container.lifecycle.clone().lock_owned().await;
+        let lifecycle = container.lock_lifecycle().await?;
         let rootfs = inner.rootfs(&container.id);
         if let Some(process) = container.process() {
             let root = match path {

@@ -8,7 +8,7 @@ use engine_types::image::DeleteItem;
 use engine_types::{Error, Result};
 use image_name::{Reference, repository};
 
-use super::store::Images;
+use super::store::{Images, State, no_such_image};
 use crate::database::{IMAGES, REFERENCES, Write};
 use crate::model::image::Image;
 
@@ -86,6 +86,7 @@ impl Images {
         };
         let saved = {
             let mut state = self.state.lock();
+            check_names(&state, image, names, whole)?;
             let mut writes: Vec<Write> =
                 names.iter().map(|name| delete(REFERENCES, name)).collect();
             for name in names {
@@ -109,6 +110,28 @@ impl Images {
             }
         })
     }
+}
+
+/// Fails if another request has changed the names by which a removal was decided.
+fn check_names(state: &State, image: &Image, names: &[String], whole: bool) -> Result<()> {
+    if !state.images.contains_key(&image.id) {
+        return Err(no_such_image(&image.id));
+    }
+    let is_own = |name: &String| state.references.get(name) == Some(&image.id);
+    let own_count = || {
+        state
+            .references
+            .values()
+            .filter(|id| **id == image.id)
+            .count()
+    };
+    if !names.iter().all(is_own) || (whole && own_count() > names.len()) {
+        return Err(conflict(format!(
+            "unable to delete {} - its names have changed meanwhile: try again",
+            short(&image.id)
+        )));
+    }
+    Ok(())
 }
 
 /// The name to remove, and with a repository's last tag its digests.

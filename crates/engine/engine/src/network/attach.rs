@@ -16,7 +16,7 @@ impl Engine {
         request: AttachRequest,
     ) -> Result<pontoon::AttachedInterface> {
         let container = self.inner.containers.find(container)?;
-        let _lock = container.lifecycle.lock().await;
+        let _lock = container.lock_lifecycle().await?;
         let record = container.record();
         if let NetworkMode::Host | NetworkMode::Container(_) = record.network_mode() {
             return Err(Error::invalid(format!(
@@ -42,7 +42,7 @@ impl Engine {
     /// the host's bridge or interface that it leads to.
     pub async fn detach_interface(&self, container: &str, interface: &str) -> Result<()> {
         let container = self.inner.containers.find(container)?;
-        let _lock = container.lifecycle.lock().await;
+        let _lock = container.lock_lifecycle().await?;
         let mut interfaces = container.with(|record| record.interfaces.clone());
         let mut found = interfaces.iter().position(|i| i.name == interface);
         if found.is_none() {

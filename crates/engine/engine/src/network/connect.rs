@@ -26,7 +26,7 @@ impl Engine {
     pub async fn network_connect(&self, network: &str, request: ConnectOptions) -> Result<()> {
         self.inner.await_disk().await;
         let container = self.inner.containers.find(&request.container)?;
-        let _lock = container.lifecycle.lock().await;
+        let _lock = container.lock_lifecycle().await?;
         let info = self.inner.networks.inspect(network, false, "").await;
         // This node does not know an attachable swarm network before its first use. So a text that is the prefix of a known id
         // may be the name of such a network.
@@ -127,7 +127,7 @@ impl Engine {
             }
             other => other?,
         };
-        let _lock = container.lifecycle.lock().await;
+        let _lock = container.lock_lifecycle().await?;
         let info = self.inner.networks.inspect(network, false, "").await;
         let requests = container.with(|record| record.networks.clone());
         let names = match &info {

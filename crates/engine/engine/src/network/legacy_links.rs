@@ -114,7 +114,7 @@ impl Engine {
             .find_linked(parent, alias)
             .ok_or_else(missing)?;
         let parent = self.inner.containers.find(parent)?;
-        let _lock = parent.lifecycle.lock().await;
+        let _lock = parent.lock_lifecycle().await?;
         let links = parent.change(|record| {
             let links = record.host_config.links.get_or_insert_default();
             links.retain(|link| parse(link).is_ok_and(|(_, name)| name != alias));

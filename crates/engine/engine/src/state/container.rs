@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use engine_types::{Error, Result};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
 use crate::error::Doing;
 use crate::files::root::Root;
@@ -17,8 +17,9 @@ use crate::streams::{Client, Output};
 pub(crate) struct Container {
     pub id: String,
     record: Mutex<Record>,
-    /// Held by operations that change the container's life (start, exit, pause, update, remove): they run one at a time.
-    pub lifecycle: Arc<tokio::sync::Mutex<()>>,
+    /// The deletion of the record is queued or done. It changes only under the record's mutex.
+    is_deleted: AtomicBool,
+    lifecycle: Arc<tokio::sync::Mutex<()>>,
     /// Shared by each `docker restart`, from its stop to its start.
     pub restarting: tokio::sync::RwLock<()>,
     /// The running process, if there is one.
@@ -85,6 +86,7 @@ impl Container {
         Self {
             id,
             record: Mutex::new(record),
+            is_deleted: AtomicBool::new(false),
             lifecycle: Arc::default(),
             restarting: tokio::sync::RwLock::default(),
             process: Mutex::new(None),
@@ -100,6 +102,27 @@ impl Container {
     /// Reads from the record without copying it.
     pub fn with<T>(&self, read: impl FnOnce(&Record) -> T) -> T {
         read(&self.record.lock())
+    }
+
+    /// Waits for the operations that change the container's life (start, exit, pause, update, remove): they run one at a time.
+    /// Fails if one of them has removed it.
+    pub async fn lock_lifecycle(&self) -> Result<OwnedMutexGuard<()>> {
+        let guard = self.lifecycle.clone().lock_owned().await;
+        self.unless_deleted(|_| guard)
+    }
+
+    /// Runs `act` before the record's deletion, or not at all. So nothing that `act` stores outlives the container.
+    pub fn unless_deleted<T>(&self, act: impl FnOnce(&Record) -> T) -> Result<T> {
+        let record = self.record.lock();
+        if self.is_deleted.load(Ordering::SeqCst) {
+            return Err(Error::not_found(format!("No such container: {}", self.id)));
+        }
+        Ok(act(&record))
+    }
+
+    pub fn set_deleted(&self, is_deleted: bool) {
+        let _record = self.record.lock();
+        self.is_deleted.store(is_deleted, Ordering::SeqCst);
     }
 
     /// A copy of the record.

@@ -81,8 +81,12 @@ impl Containers {
         }
     }
 
-    pub fn release(&self, name: &str) {
-        self.index.lock().names.remove(name);
+    /// Frees a name, if the container `id` has it.
+    pub fn release(&self, name: &str, id: &str) {
+        let mut index = self.index.lock();
+        if index.names.get(name).is_some_and(|owner| owner == id) {
+            index.names.remove(name);
+        }
     }
 
     pub fn insert(&self, container: Arc<Container>) {
@@ -92,9 +96,8 @@ impl Containers {
     }
 
     pub fn forget(&self, container: &Container) {
-        let mut index = self.index.lock();
-        index.containers.remove(&container.id);
-        index.names.remove(&container.name());
+        self.release(&container.name(), &container.id);
+        self.index.lock().containers.remove(&container.id);
     }
 
     pub fn knows(&self, id: &str) -> bool {

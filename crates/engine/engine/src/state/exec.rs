@@ -13,6 +13,8 @@ pub(crate) struct Exec {
     /// Id of the container.
     pub container: String,
     pub options: ExecOptions,
+    /// The bytes that its options take, roughly.
+    pub size: usize,
     state: watch::Sender<ExecState>,
 }
 
@@ -30,9 +32,12 @@ pub(crate) struct ExecState {
 
 impl Exec {
     pub fn new(id: String, container: String, options: ExecOptions) -> Self {
+        let lists = options.cmd.iter().chain(&options.env).flatten();
+        let texts = lists.chain([&options.user, &options.working_dir, &options.detach_keys]);
         Self {
             id,
             container,
+            size: texts.map(|text| size_of::<String>() + text.len()).sum(),
             options,
             state: watch::Sender::default(),
         }
@@ -76,6 +81,12 @@ impl Exec {
         let starting = |s: &ExecState| s.claimed && !s.running && s.exit_code.is_none();
         let settled = state.wait_for(|state| !starting(state));
         matches!(tokio::time::timeout(patience, settled).await, Ok(Ok(state)) if state.running)
+    }
+
+    /// Whether it has ended, or nobody has asked for its start.
+    pub fn is_idle(&self) -> bool {
+        let state = self.state.borrow();
+        !state.claimed || state.ended.is_some()
     }
 
     pub fn is_outdated(&self) -> bool {

@@ -3,3 +3,4 @@
 pub(crate) mod container;
 pub(crate) mod containers;
 pub(crate) mod exec;
+pub(crate) mod execs;
