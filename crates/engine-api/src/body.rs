@@ -49,7 +49,7 @@ pub async fn read_json<T: DeserializeOwned + Default>(request: Request) -> Resul
         true => LARGE_JSON.acquire().await.ok(),
         false => None,
     };
-    engine_types::from_json(&body)
+    engine_types::from_request(&body)
 }
 
 /// Whether the body is JSON. No handler takes any other body for JSON.

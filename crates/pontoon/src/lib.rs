@@ -119,7 +119,9 @@ pub fn run() -> ExitCode {
         // The command found a problem and has printed it.
         Ok(false) => ExitCode::FAILURE,
         Err(e) => {
-            eprintln!("pontoon: {e:#}");
+            for line in format!("pontoon: {e:#}").lines() {
+                eprintln!("{}", encodings::printable(line));
+            }
             ExitCode::FAILURE
         }
     }

@@ -1,12 +1,15 @@
 //! The log on standard error.
 
 use std::ffi::OsString;
+use std::fmt;
 use std::io::{IsTerminal as _, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Result;
 use clap::{Arg, ArgAction, ArgMatches};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 static HAS_ENDED: AtomicBool = AtomicBool::new(false);
 
@@ -33,10 +36,22 @@ pub fn start(level: &str, json: bool) -> Result<LogLevel> {
         return Ok(LogLevel(Box::new(move |filter| Ok(handle.reload(filter)?))));
     }
     let is_terminal = std::io::stderr().is_terminal();
-    let builder = builder.with_ansi(is_terminal).with_filter_reloading();
+    let builder = builder.with_ansi(is_terminal).fmt_fields(PrintableFields);
+    let builder = builder.with_filter_reloading();
     let handle = builder.reload_handle();
     builder.init();
     Ok(LogLevel(Box::new(move |filter| Ok(handle.reload(filter)?))))
+}
+
+/// Keeps each event on one line, whatever text a user or a peer has put into it.
+struct PrintableFields;
+
+impl<'a> FormatFields<'a> for PrintableFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'a>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&encodings::printable(&text.replace('\n', "\\n")))
+    }
 }
 
 fn writer() -> Box<dyn Write> {

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use encodings::printable;
 use swarm_node::{Phase, Switch, Switched};
 
 use super::client::{self, format_arg, host_arg, wants_json};
-use super::table::printable;
 
 const PATH: &str = "/pontoon/anywhere";
 const ENCRYPTION: &str = "/pontoon/encryption";
@@ -136,7 +136,7 @@ async fn show_progress(host: &str, mut phase: Phase, is_on: bool) -> ! {
                 Phase::On => "moving the traffic into the tunnel",
                 Phase::Off => "stopping the tunnel",
             };
-            eprintln!("{step}");
+            eprintln!("{}", printable(step));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use clap::{Arg, ArgMatches, Command};
-use encodings::percent;
+use encodings::{percent, printable};
 use engine_types::pontoon::{Explanation, StepState};
 
 use super::client::{format_arg, host_arg, request, wants_json};
@@ -69,13 +69,13 @@ fn as_text(explanation: &Explanation) -> String {
         }
     }
     let Explanation { from, to, .. } = explanation;
-    text += &match (&explanation.wrong, explanation.reached) {
-        (None, true) => format!("\n{from} reaches {to}\n"),
-        (None, false) => format!("\nNo problem was found between {from} and {to}\n"),
-        (Some(step), true) => format!("\n{from} reaches {to}, but there is a problem: {step}\n"),
-        (Some(step), false) => format!("\n{from} does not reach {to}. First problem: {step}\n"),
+    let verdict = match (&explanation.wrong, explanation.reached) {
+        (None, true) => format!("{from} reaches {to}"),
+        (None, false) => format!("No problem was found between {from} and {to}"),
+        (Some(step), true) => format!("{from} reaches {to}, but there is a problem: {step}"),
+        (Some(step), false) => format!("{from} does not reach {to}. First problem: {step}"),
     };
-    text
+    format!("{text}\n{}\n", printable(&verdict))
 }
 
 #[cfg(test)]

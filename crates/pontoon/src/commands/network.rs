@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use anyhow::{Result, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use cnm::{Exposed, Exposure};
-use encodings::percent;
+use encodings::{percent, printable};
 use engine_types::network::{CreateOptions, CreateRequest, IPAM, IPAMConfig, Inspect};
 use ipnet::IpNet;
 use serde::Serialize;
@@ -227,7 +227,7 @@ fn settle_and_print(matches: &ArgMatches) {
 
 fn warn(warnings: &[String]) {
     for warning in warnings {
-        eprintln!("warning: {}", warning.replace(char::is_control, " "));
+        eprintln!("warning: {}", printable(warning));
     }
 }
 

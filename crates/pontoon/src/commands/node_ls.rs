@@ -2,13 +2,13 @@
 
 use anyhow::{Result, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use encodings::percent;
+use encodings::{percent, printable};
 use engine_types::swarm::Node;
 use serde::Serialize;
 use swarm_node::{PathListing, Phase};
 
 use super::client::{self, TIMEOUT, format_arg, host_arg, is_manager, wants_json};
-use super::table::{Table, print_all, printable};
+use super::table::{Table, print_all};
 
 /// One long text of a node must not widen every line.
 const MAX_CELL: usize = 100;
@@ -165,7 +165,7 @@ fn member_table(members: &[Member]) -> String {
             &one.role,
             &one.engine,
         ];
-        rows.push(cells.map(|cell| printable(cell)));
+        rows.push(cells.map(|cell| cell.to_string()));
     }
     lines(rows)
 }

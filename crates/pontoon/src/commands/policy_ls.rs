@@ -5,10 +5,10 @@ use std::io::{ErrorKind, Write as _};
 
 use anyhow::{Result, bail};
 use clap::{Arg, ArgMatches, Command};
+use encodings::printable;
 use engine_types::policies::{EffectivePolicy, Policies, Rule};
 
 use super::client::{format_arg, host_arg, request, scope_arg, scope_query, wants_json};
-use super::flows::printable;
 use super::table::Table;
 
 const HEADER: [&str; 5] = ["NAME", "NETWORK", "MODE", "FROM", "TO"];

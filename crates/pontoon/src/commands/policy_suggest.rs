@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use encodings::printable;
 use engine_types::traffic::Traffic;
 use flows::{Kind, Suggestion};
 use serde_json::json;
 
 use super::client::{format_arg, host_arg, scope_arg, wants_json};
-use super::flows::{fetch, gaps, printable, recording_seconds};
+use super::flows::{fetch, gaps, recording_seconds};
 use super::stack_version::version_line;
 
 pub fn command() -> Command {

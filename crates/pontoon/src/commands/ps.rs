@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use encodings::percent;
+use encodings::{percent, printable};
 use engine_types::container::Summary;
 use engine_types::from_reply;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::client::{format_arg, host_arg, request, wants_json};
-use super::table::{Table, print_all, printable};
+use super::table::{Table, print_all};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]

@@ -3,6 +3,8 @@
 use std::fmt::Display;
 use std::io::{self, Write as _};
 
+use encodings::printable;
+
 /// The columns of a table. A cell that is wider than its column shifts the rest of its line.
 pub struct Table<const N: usize> {
     pub widths: [usize; N],
@@ -20,19 +22,15 @@ impl<const N: usize> Table<N> {
         }
     }
 
-    /// Returns one line, with its line break and without trailing spaces.
+    /// Returns one [printable] line, with its line break and without trailing spaces.
     pub fn line(&self, cells: [impl Display; N]) -> String {
         let mut line = String::new();
         for (cell, width) in cells.iter().zip(self.widths) {
+            let cell = printable(&cell.to_string());
             line += &format!("{cell:<width$}{}", " ".repeat(self.gap));
         }
         format!("{}\n", line.trim_end())
     }
-}
-
-/// Replaces control characters: a node's text must not steer the terminal.
-pub fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }
 
 /// Prints a long text. A reader that leaves early, such as `head`, is no error.

@@ -230,3 +230,10 @@ fn table_has_the_options_and_labels_of_the_code() {
     let unknown: Vec<_> = listed.difference(&in_code).collect();
     assert!(unknown.is_empty(), "the code does not have {unknown:?}");
 }
+
+#[test]
+fn no_listed_key_counts_as_mistyped() {
+    for [name, ..] in tables::OPTIONS {
+        assert_eq!(engine_types::own_labels::meant(name), None, "{name}");
+    }
+}

@@ -35,6 +35,7 @@ mod remote_api;
 mod repeated_layers;
 mod run_options;
 mod systemd;
+mod users_text;
 mod vendor_devices;
 mod version_info;
 mod volume_plugins;

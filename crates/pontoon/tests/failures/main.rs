@@ -14,6 +14,7 @@ mod host_power_loss;
 mod hostile_packets;
 mod interrupted_pull;
 mod kernel_repair;
+mod large_requests;
 mod linearizability;
 mod managers;
 mod many_containers;

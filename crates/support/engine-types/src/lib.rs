@@ -27,7 +27,9 @@ mod go;
 pub mod id;
 pub mod image;
 pub mod leaving;
+pub mod limits;
 pub mod network;
+pub mod own_labels;
 pub mod plugin;
 pub mod policies;
 pub mod pontoon;
@@ -47,4 +49,4 @@ pub use go::{
     Base64, Empty, StrSlice, Time, is_empty, no_items, null_default, null_values, str_slice,
 };
 pub use ports::{PortMap, PortSet};
-pub use request::{GoJson, from_json, from_reply};
+pub use request::{GoJson, from_json, from_reply, from_request};

@@ -9,10 +9,24 @@ use serde::de::{
 };
 use serde_json::{Error, Map, Value};
 
-/// Parses a request body. Errors have the words of Docker, which are those of Go's parser.
+/// Parses JSON. Errors have the words of Docker, which are those of Go's parser.
 pub fn from_json<T: DeserializeOwned>(text: &[u8]) -> crate::Result<T> {
-    let value: Value = serde_json::from_slice(text).map_err(|error| syntax_error(text, &error))?;
-    T::deserialize(GoJson(&value)).map_err(|e| crate::Error::invalid(format!("invalid JSON: {e}")))
+    decode(&parse(text)?)
+}
+
+/// Like [`from_json`], within the [limits](crate::limits) of a request.
+pub fn from_request<T: DeserializeOwned>(text: &[u8]) -> crate::Result<T> {
+    let value = parse(text)?;
+    crate::limits::check(&value)?;
+    decode(&value)
+}
+
+fn parse(text: &[u8]) -> crate::Result<Value> {
+    serde_json::from_slice(text).map_err(|error| syntax_error(text, &error))
+}
+
+fn decode<T: DeserializeOwned>(value: &Value) -> crate::Result<T> {
+    T::deserialize(GoJson(value)).map_err(|e| crate::Error::invalid(format!("invalid JSON: {e}")))
 }
 
 /// Decodes a daemon's reply by the same rules. Go writes `null` for an empty list, also as the whole reply.

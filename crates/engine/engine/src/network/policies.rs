@@ -1,13 +1,15 @@
 //! Checks and lists containers' policies. Only the engine knows which labels are an image's.
 
-use engine_types::Result;
+use std::collections::BTreeMap;
+
+use engine_types::{Result, own_labels};
 use policy::Inventory;
 
 use crate::engine::Engine;
 use crate::model::record::Record;
 
 impl Engine {
-    /// Refuses a new container whose labels look like a policy and are none. Returns warnings.
+    /// Refuses a new container whose labels look like a policy or a setting and are none. Returns warnings.
     pub(crate) async fn check_policy_labels(
         &self,
         name: &str,
@@ -36,6 +38,7 @@ impl Engine {
             }
         } else {
             policy::refuse(&certain)?;
+            own_labels::check(labels.keys(), &BTreeMap::new())?;
         }
         Ok(mistakes(has_rules))
     }

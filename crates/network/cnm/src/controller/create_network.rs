@@ -1,7 +1,8 @@
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engine_types::network::{CreateOptions, CreateResponse};
-use engine_types::{Error, ErrorKind, Result, id};
+use engine_types::{Error, ErrorKind, Result, id, own_labels};
 
 use super::Controller;
 use crate::context::Context;
@@ -75,6 +76,8 @@ impl Controller {
             &options.options.clone().unwrap_or_default(),
             &options.labels.clone().unwrap_or_default(),
         ))?;
+        let keys = options.options.iter().flatten().map(|(key, _)| key);
+        own_labels::check(keys, &BTreeMap::new())?;
         add_defaults(&context.config.network_options, &mut options)?;
         plugin::find_driver(context, &options.driver).await?;
         let id = match Owner::of(context, &options)? {

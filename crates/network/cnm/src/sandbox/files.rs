@@ -6,6 +6,7 @@ use std::io::{self, Read as _, Write as _};
 use std::net::IpAddr;
 use std::path::Path;
 
+use encodings::printable;
 use engine_types::{Error, Result};
 use rustix::fs::OFlags;
 use sha2::{Digest, Sha256};
@@ -76,13 +77,15 @@ fn hosts(state: &State, sandbox: &Sandbox) -> String {
             }
         }
         for ip in linked.endpoint.ips() {
-            let _ = writeln!(text, "{ip}\t{}", names.join(" "));
+            let _ = writeln!(text, "{ip}\t{}", printable(&names.join(" ")));
         }
     }
     let full = match spec.domainname.as_str() {
         "" => spec.hostname.clone(),
         domain => format!("{}.{domain}", spec.hostname),
     };
+    // A template or an earlier release may have given these any character.
+    let full = printable(&full);
     let names = match full.split_once('.') {
         Some((short, _)) => format!("{full} {short}"),
         None => full,
@@ -124,10 +127,11 @@ pub(crate) fn resolv_conf(
         if own.is_empty() { daemon.to_vec() } else { own }
     }
     let spec = &sandbox.spec;
+    let words = |list: &[String]| list.iter().map(|word| printable(word)).collect();
     let overrides = Overrides {
         nameservers: or(parse_servers(&spec.dns)?, &daemon.nameservers),
-        search: or(spec.dns_search.clone(), &daemon.search),
-        options: or(spec.dns_options.clone(), &daemon.options),
+        search: or(words(&spec.dns_search), &daemon.search),
+        options: or(words(&spec.dns_options), &daemon.options),
     };
     let kind = match spec.mode {
         Mode::Host => Kind::Host,

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use encodings::printable;
 use engine_types::traffic::{Flow, FlowKey, Party, Totals, Traffic, Verdict};
 use jiff::{SignedDuration, Timestamp};
 
@@ -113,13 +114,6 @@ pub fn recording_seconds(traffic: &Traffic) -> u64 {
         .unwrap_or_default()
 }
 
-/// Names come from containers and other nodes, and must not drive the terminal or end a comment in
-/// YAML.
-pub fn printable(text: &str) -> String {
-    let is_special = |c: char| c.is_control() || ['\u{2028}', '\u{2029}'].contains(&c);
-    text.replace(is_special, "\u{fffd}")
-}
-
 pub fn run(matches: &ArgMatches) -> Result<()> {
     match list(matches) {
         Err(error)
@@ -206,7 +200,7 @@ fn follow(matches: &ArgMatches, history: Option<u64>) -> Result<()> {
 /// Prints the warnings that are not among the last ones.
 fn report(last: &mut Vec<String>, warnings: Vec<String>) {
     for warning in warnings.iter().filter(|warning| !last.contains(warning)) {
-        eprintln!("{warning}");
+        eprintln!("{}", printable(warning));
     }
     *last = warnings;
 }

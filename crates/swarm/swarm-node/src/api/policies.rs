@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use engine_types::Result;
 use engine_types::policies::Policies;
+use engine_types::{Result, own_labels};
 use policy::{Inventory, Labels, ListedNetwork, Policy, Subject};
 use raft_store::State;
 use swarm_wire::pb;
@@ -61,6 +61,7 @@ impl Cluster {
             .into_iter()
             .partition(|mistake| known.contains(mistake));
         policy::refuse(&new)?;
+        own_labels::check(keys(spec).keys(), &former.map_or_default(keys))?;
         let find = |name: &str| {
             let service = view
                 .services
@@ -138,6 +139,15 @@ fn task_labels(spec: &pb::ServiceSpec) -> Labels {
         labels.extend(service.labels.clone());
     }
     labels
+}
+
+/// Returns the labels, and the options of the networks' attachments.
+fn keys(spec: &pb::ServiceSpec) -> Labels {
+    let mut keys = task_labels(spec);
+    for attachment in spec.task.iter().flat_map(|task| &task.networks) {
+        keys.extend(attachment.driver_attachment_opts.clone());
+    }
+    keys
 }
 
 fn networks<'a>(

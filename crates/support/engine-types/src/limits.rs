@@ -1,0 +1,164 @@
+//! The limits of the lists and texts in a request. They go by the names of fields, so that a new field has a limit too.
+
+use serde_json::Value;
+
+use crate::{Error, Result};
+
+/// The entries of a list or map. One entry may cost a mount, a link or a lookup.
+pub const MAX_ENTRIES: usize = 4096;
+/// The entries of the [`LONG_LISTS`]. Clients send each port of a range as an entry.
+pub const MAX_LONG_ENTRIES: usize = 65_536;
+/// The entries of `Env`. runc's time grows with their square.
+pub const MAX_VARIABLES: usize = 16_384;
+/// The bytes of a text. The longest is a config of 1,000 KiB, in base64.
+pub const MAX_TEXT: usize = 2 << 20;
+/// The bytes of a key, which may be a path, and of the texts in [`NAMES`].
+pub const MAX_NAME: usize = 4096;
+
+const LONG_LISTS: [&str; 7] = [
+    "Args",
+    "Cmd",
+    "Command",
+    "Entrypoint",
+    "ExposedPorts",
+    "PortBindings",
+    "Ports",
+];
+/// These go into `hosts`, `resolv.conf`, DNS and listings, so they have no control characters.
+const NAMES: [&str; 11] = [
+    "Aliases",
+    "DNSNames",
+    "DnsOptions",
+    "DnsSearch",
+    "Domainname",
+    "ExtraHosts",
+    "Hostname",
+    "Image",
+    "Links",
+    "Name",
+    "Search",
+];
+/// The keys of these maps are the user's, and no fields.
+const FREE_MAPS: [&str; 6] = [
+    "Annotations",
+    "DriverOpts",
+    "Labels",
+    "Options",
+    "Sysctls",
+    "Tmpfs",
+];
+
+fn is_one_of(fields: &[&str], field: &str) -> bool {
+    fields.iter().any(|known| known.eq_ignore_ascii_case(field))
+}
+
+pub fn max_entries(field: &str) -> usize {
+    if is_one_of(&LONG_LISTS, field) {
+        MAX_LONG_ENTRIES
+    } else if field.eq_ignore_ascii_case("Env") {
+        MAX_VARIABLES
+    } else {
+        MAX_ENTRIES
+    }
+}
+
+pub fn max_length(field: &str) -> usize {
+    if is_one_of(&NAMES, field) {
+        MAX_NAME
+    } else {
+        MAX_TEXT
+    }
+}
+
+pub(crate) fn check(request: &Value) -> Result<()> {
+    check_field("the request", request)
+}
+
+/// The parser has limited the depth of `value`.
+fn check_field(field: &str, value: &Value) -> Result<()> {
+    match value {
+        Value::String(text) => check_text(field, text),
+        Value::Array(items) => {
+            check_count(field, items.len())?;
+            items.iter().try_for_each(|item| check_field(field, item))
+        }
+        Value::Object(map) => {
+            check_count(field, map.len())?;
+            let has_fields = !is_one_of(&FREE_MAPS, field);
+            for (key, value) in map {
+                if key.len() > MAX_NAME {
+                    return Err(too_large(field, key.len(), "bytes in a key", MAX_NAME));
+                }
+                check_field(if has_fields { key } else { field }, value)?;
+            }
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_count(field: &str, count: usize) -> Result<()> {
+    let limit = max_entries(field);
+    if count > limit {
+        return Err(too_large(field, count, "entries", limit));
+    }
+    Ok(())
+}
+
+fn check_text(field: &str, text: &str) -> Result<()> {
+    let limit = max_length(field);
+    if text.len() > limit {
+        return Err(too_large(field, text.len(), "bytes in a text", limit));
+    }
+    if is_one_of(&NAMES, field) && text.contains(char::is_control) {
+        return Err(Error::invalid(format!(
+            "invalid {field} {text:?}: it has a control character"
+        )));
+    }
+    Ok(())
+}
+
+fn too_large(field: &str, found: usize, unit: &str, limit: usize) -> Error {
+    let field = field.escape_debug();
+    Error::invalid(format!("{field} has {found} {unit}: the limit is {limit}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn refusal(request: Value) -> String {
+        check(&request).map_or_else(|error| error.message, |()| String::new())
+    }
+
+    #[test]
+    fn the_refusal_names_the_field_and_its_limit() {
+        let binds = |count| json!({"hostconfig": {"binds": vec!["/a:/b"; count]}});
+        assert_eq!(refusal(binds(4096)), "");
+        assert_eq!(
+            refusal(binds(4097)),
+            "binds has 4097 entries: the limit is 4096"
+        );
+        assert_eq!(refusal(json!({"cmd": vec!["a"; 60_000]})), "");
+        assert_eq!(
+            refusal(json!({"Aliases": ["a".repeat(4097)]})),
+            "Aliases has 4097 bytes in a text: the limit is 4096"
+        );
+        assert_eq!(
+            refusal(json!({"Labels": {"a".repeat(4097): ""}})),
+            "Labels has 4097 bytes in a key: the limit is 4096"
+        );
+    }
+
+    #[test]
+    fn names_have_no_control_characters_but_other_texts_may() {
+        assert_eq!(
+            refusal(json!({"HostConfig": {"DnsSearch": ["a\nnameserver 192.0.2.1"]}})),
+            r#"invalid DnsSearch "a\nnameserver 192.0.2.1": it has a control character"#
+        );
+        let free = json!({"Cmd": ["a\nb"], "Labels": {"name": "a\nb"}, "Hosts": ["::1\ta"]});
+        assert_eq!(refusal(free), "");
+    }
+}
