@@ -16,6 +16,7 @@ mod files;
 mod format;
 mod inspect;
 pub mod json;
+mod lookup;
 mod mounts;
 mod remove;
 mod retrying;
@@ -35,6 +36,7 @@ pub use files::{
 };
 pub use format::{Format, rewrite_json};
 pub use inspect::inspect;
+pub use lookup::{entries, exists, found};
 pub use mounts::{Mount, innermost, mount_points, mounts, resolve};
 pub use redb::ReadableTable;
 pub use remove::{is_mount_point, remove_dir_all, remove_tree};
