@@ -53,9 +53,11 @@ impl Driver {
         let endpoints =
             ObjectDir::open(config.exec_root.join("docker-endpoints"), Survives::Crash)?;
         let stored: Vec<Endpoint> = endpoints.all()?;
+        // A namespace that cannot be looked for may be there.
+        let may_exist = |netns: &std::path::PathBuf| netns.try_exists().unwrap_or(true);
         let running = stored
             .iter()
-            .filter(|one| one.netns.as_ref().is_some_and(|netns| netns.exists()));
+            .filter(|one| one.netns.as_ref().is_some_and(may_exist));
         networks
             .restore(&Vec::from_iter(running.filter_map(Endpoint::sandbox)))
             .await?;

@@ -195,6 +195,8 @@ impl Machine {
             created,
         };
         self.networks.bindings.insert(id.clone(), binding.clone());
+        // The network is back if dockerd has run without its data. Its containers then wait for no other.
+        self.networks.former.remove(&id);
         schedule(&mut self.surveys.networks_at, self.now);
         let network = network.id.clone();
         self.run(Job::SaveBinding(binding), move |machine, saved| {
@@ -252,4 +254,20 @@ impl Machine {
             machine.networks.anchor_at = set.is_err().then(|| machine.now + RETRY);
         });
     }
+}
+
+#[test]
+fn the_containers_of_a_network_that_comes_back_lack_nothing() {
+    let start = (std::time::Instant::now(), SystemTime::now());
+    let mut machine = Machine::new(start, Vec::new(), Vec::new(), BTreeMap::new());
+    let mut container = crate::container::Container::default();
+    container.state.status = "exited".into();
+    let networks = &mut container.network_settings.networks;
+    networks.entry("shop".into()).or_default().network_id = "dockers".into();
+    let network = Inspect::default();
+    machine.bind(None, "dockers".into(), &network, start.1);
+    machine.unbind(None, "dockers".into());
+    assert!(machine.give_back(&container, None));
+    machine.bind(None, "dockers".into(), &network, start.1);
+    assert!(!machine.give_back(&container, None));
 }
