@@ -54,8 +54,9 @@ pub fn check_warnings(report: &mut Report, info: &system::Info) {
 /// Reports the containers that were created before logs had a default limit.
 pub async fn check_logs(report: &mut Report, host: &str) {
     // A daemon of the last release, which runs until its restart, does not know the request.
-    let names: Vec<String> = get(host, "/pontoon/unlimited-logs")
-        .await
+    let names = api_client::optional(get(host, "/pontoon/unlimited-logs").await);
+    let names: Vec<String> = report
+        .known("logs", "the limits of logs", names)
         .unwrap_or_default();
     if names.is_empty() {
         return;

@@ -61,7 +61,8 @@ pub async fn check(report: &mut Report, agent: &str) {
             "see the log of pontoon subnet",
         );
     }
-    if let Ok(drift) = get::<Drift>(agent, "/pontoon/drift").await {
+    let drift = api_client::optional(get::<Drift>(agent, "/pontoon/drift").await);
+    if let Some(drift) = report.known("subnet", "the kernel's state", drift) {
         for difference in drift.differences.iter().take(SHOWN) {
             report.problem(
                 "subnet",

@@ -77,7 +77,11 @@ fn cgroups(report: &mut Report) {
 fn engines(report: &mut Report, installation: &Installation, rules: &io::Result<String>) {
     let root = &installation.data_root;
     let migrate = "pontoon migrate shows how to move the host";
-    let journal = Journal::load(root).ok().flatten();
+    let journal = match Journal::load(root) {
+        // Only root can read the data root.
+        Err(_) if !rustix::process::geteuid().is_root() => None,
+        loaded => report.known("engines", "for an interrupted move", loaded),
+    };
     let docker = installation.dockers_root.as_deref();
     let docker = docker.unwrap_or(Path::new("/var/lib/docker"));
     if journal.as_ref().is_some_and(Journal::is_interrupted) {

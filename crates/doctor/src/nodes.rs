@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use api_client::optional;
 use engine_types::pontoon::{MeshHost, MeshHostState};
 use engine_types::swarm::Node;
 use engine_types::system::Info;
@@ -72,6 +73,7 @@ pub async fn check(report: &mut Report, host: &str) {
             ports.entry(address).or_insert(vec![GOSSIP]);
         }
     }
+    let switch = report.known("swarm", "pontoon swarm anywhere", optional(switch));
     match switch.unwrap_or_default().phase {
         Phase::Off => {}
         Phase::Standby => report.warning(
@@ -101,7 +103,9 @@ pub async fn check(report: &mut Report, host: &str) {
             );
         }
     }
-    let mesh = mesh.unwrap_or_default();
+    let mesh = report
+        .known(CHECK, "the mesh", optional(mesh))
+        .unwrap_or_default();
     for other in &mesh {
         let name = &other.name;
         let advice = "open the mesh's port, 6783 by default, for TCP and UDP";

@@ -48,6 +48,20 @@ impl Report {
         }
     }
 
+    /// Returns what a check has found out. If it has failed to, the report says so, and the check goes on without it.
+    pub fn known<T>(
+        &mut self,
+        check: &'static str,
+        what: &str,
+        found: anyhow::Result<Option<T>>,
+    ) -> Option<T> {
+        found.unwrap_or_else(|error| {
+            let text = format!("cannot check {what}: {error:#}");
+            self.warning(check, text, "try again as root, or see the daemon's log");
+            None
+        })
+    }
+
     pub fn warning(&mut self, check: &'static str, text: impl ToString, advice: &str) {
         self.add(check, State::Warning, text, advice);
     }

@@ -17,10 +17,12 @@ pub async fn get<T: DeserializeOwned>(host: &str, path: &str) -> Result<T> {
     Ok(T::deserialize(GoJson(&serde_json::from_slice(&reply)?))?)
 }
 
-/// For what a manager has to ask all nodes. Any other daemon answers with an error, and so with the default.
-pub async fn survey<T: DeserializeOwned + Default>(host: &str, path: &str) -> T {
-    let answer = api_client::ask(host, "GET", path, Duration::from_secs(6)).await;
-    serde_json::from_slice(&answer.unwrap_or_default()).unwrap_or_default()
+/// Asks a manager for what it has to ask all nodes. Returns `None` if its release does not know the request.
+pub async fn survey<T: DeserializeOwned>(host: &str, path: &str) -> Result<Option<T>> {
+    match api_client::ask(host, "GET", path, Duration::from_secs(6)).await {
+        Err(error) if error.is::<api_client::NoRoute>() => Ok(None),
+        answer => Ok(Some(serde_json::from_slice(&answer?)?)),
+    }
 }
 
 /// Asks the daemon to probe its tunnels, which takes 1.5 s if one is blocked.

@@ -3,15 +3,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine_types::pontoon::VolumeCopy;
+use engine_types::system::Info;
 
 use crate::report::Report;
-use crate::requests::survey;
+use crate::requests::{get, survey};
 
 pub async fn check(report: &mut Report, host: &str) {
-    let (copies, missing): (Vec<VolumeCopy>, BTreeMap<String, Vec<String>>) = tokio::join!(
-        survey(host, "/pontoon/volumes"),
-        survey(host, "/pontoon/missing-images"),
+    // The check of the nodes reports a daemon that does not answer, and a manager without a quorum.
+    let Ok(Info { swarm, .. }) = get(host, "/info").await else {
+        return;
+    };
+    if !swarm.control_available || !swarm.error.is_empty() {
+        return;
+    }
+    let (copies, missing) = tokio::join!(
+        survey::<Vec<VolumeCopy>>(host, "/pontoon/volumes"),
+        survey::<BTreeMap<String, Vec<String>>>(host, "/pontoon/missing-images"),
     );
+    let copies = report
+        .known("volumes", "the copies of volumes", copies)
+        .unwrap_or_default();
+    let missing = report
+        .known("images", "the managers' images", missing)
+        .unwrap_or_default();
     for same_name in copies.chunk_by(|a, b| a.name == b.name) {
         check_copies(report, same_name);
     }

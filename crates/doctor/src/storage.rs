@@ -75,7 +75,13 @@ pub fn check(report: &mut Report, root: &Path, exec_root: Option<&Path>) {
 }
 
 fn mounts(report: &mut Report, root: &Path) {
-    for mount in subprocess::systemctl::missing_mounts().unwrap_or_default() {
+    let missing = subprocess::systemctl::missing_mounts()
+        .map(Some)
+        .map_err(Into::into);
+    for mount in report
+        .known("disk", "the mounts of systemd", missing)
+        .unwrap_or_default()
+    {
         let path = mount.path.display();
         let advice = "mount it, or give it the option noauto in /etc/fstab";
         if root.starts_with(&mount.path) || mount.path.starts_with(root) {

@@ -89,7 +89,8 @@ impl<H: Host> Engines<'_, H> {
     fn pontoons_processes(&self) -> Result<BTreeMap<String, Pid>> {
         let mut processes = BTreeMap::new();
         for (id, bundle) in docker::entries(&self.request.exec_root.join("containers"))? {
-            let text = std::fs::read_to_string(bundle.join("pid")).unwrap_or_default();
+            let text =
+                disk::found(std::fs::read_to_string(bundle.join("pid")))?.unwrap_or_default();
             let number = text.trim().parse().unwrap_or(0);
             if docker::is_running(number, &id) {
                 processes.extend(Pid::from_raw(number.try_into()?).map(|pid| (id, pid)));

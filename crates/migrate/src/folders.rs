@@ -13,13 +13,8 @@ use rustix::fs::{AtFlags, CWD, StatxFlags};
 
 /// Whether there is a file, a folder or a link. Does not wait for a file server that is mounted there.
 pub fn exists(path: &Path) -> bool {
-    let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC;
-    let found = rustix::fs::statx(CWD, path, flags, StatxFlags::empty());
-    // After any other error, something may well be there.
-    !matches!(
-        found,
-        Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR)
-    )
+    // After an error, something may well be there.
+    disk::exists(path).unwrap_or(true)
 }
 
 /// Whether a folder is missing or has no entries.

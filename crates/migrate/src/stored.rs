@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use engine::offline::{self, Record, Store};
 use engine_types::id::short;
 
@@ -153,7 +153,7 @@ pub async fn pontoons(roots: &Roots) -> Result<Inventory> {
         networks: networks::listed(&cnm::import::stored(&roots.networks())?),
         ..Inventory::default()
     };
-    if !offline::database(&roots.pontoon).exists() {
+    if !exists(&offline::database(&roots.pontoon)) {
         return Ok(inventory);
     }
     Store::with(&roots.pontoon, async |store| {
@@ -183,7 +183,9 @@ pub fn pontoons_volumes(roots: &Roots) -> Result<Vec<Volume>> {
         let driver = if exists(&dir.join("_data")) {
             Some("local".to_owned())
         } else {
-            std::fs::read_to_string(dir.join(offline::VOLUME_DRIVER)).ok()
+            let file = dir.join(offline::VOLUME_DRIVER);
+            disk::found(std::fs::read_to_string(&file))
+                .with_context(|| format!("cannot read {}", file.display()))?
         };
         if let Some(driver) = driver
             && !name.starts_with('.')

@@ -96,8 +96,12 @@ fn refuse_others_files(root: &Path) -> Result<()> {
         return Ok(());
     }
     for folder in SCRATCH_FOLDERS.map(|name| root.join(name)) {
-        let mut entries = fs::read_dir(&folder).into_iter().flatten().flatten();
-        if entries.any(|entry| entry.file_name() != "lost+found") {
+        let entries =
+            disk::entries(&folder).with_context(|| format!("cannot read {}", folder.display()))?;
+        if entries
+            .iter()
+            .any(|entry| entry.file_name() != "lost+found")
+        {
             bail!(
                 "{} has files that are not Pontoon's, and the daemon would delete them: move them away, or \
                  give the data root a folder of its own. Nothing was changed",
@@ -117,7 +121,7 @@ pub fn is_dockers(root: &Path) -> bool {
 /// neither containers nor a swarm in it.
 fn refuse_dockers(root: &Path) -> Result<()> {
     let shown = root.display();
-    let in_use = dockers_container(root).or_else(|| dockers_swarm(root));
+    let in_use = dockers_container(root)?.or_else(|| dockers_swarm(root));
     let mut files = DOCKERS_FILES.iter().map(|name| root.join(name));
     let Some(sign) = in_use.clone().or_else(|| files.find(|path| path.exists())) else {
         return Ok(());
@@ -142,10 +146,12 @@ fn refuse_dockers(root: &Path) -> Result<()> {
     Ok(())
 }
 
-fn dockers_container(root: &Path) -> Option<PathBuf> {
-    let containers = fs::read_dir(root.join("containers")).ok()?.flatten();
-    let mut folders = containers.map(|entry| entry.path());
-    folders.find(|folder| folder.join("config.v2.json").exists())
+fn dockers_container(root: &Path) -> Result<Option<PathBuf>> {
+    let dir = root.join("containers");
+    let containers =
+        disk::entries(&dir).with_context(|| format!("cannot read {}", dir.display()))?;
+    let mut folders = containers.iter().map(|entry| entry.path());
+    Ok(folders.find(|folder| folder.join("config.v2.json").exists()))
 }
 
 /// Every node of a swarm has this file. Docker's is a Bolt database.

@@ -94,7 +94,9 @@ pub(crate) async fn check() -> Result<Option<Membership>> {
     if let Some(installed) = installed_release() {
         check_peer(&installed)?;
     }
-    let hosts = disk::read_text(HOSTS).unwrap_or_default();
+    let hosts = disk::found(disk::read_text(HOSTS))
+        .context(HOSTS)?
+        .unwrap_or_default();
     let hosts = hosts.lines().filter_map(|line| line.strip_prefix("HOSTS="));
     Ok(Some(Membership {
         password: std::fs::read_to_string(PASSWORD)

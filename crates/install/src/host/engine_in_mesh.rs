@@ -174,7 +174,7 @@ async fn connections(force: bool) -> Result<Vec<(String, String)>> {
     let networks: Vec<network::Inspect> = get(&daemon, "/networks").await?;
     let containers: Vec<Summary> = get(&daemon, "/containers/json?all=1").await?;
     // A host that is out of its mesh does not list the mesh's networks.
-    let is_out = hosts().await.is_ok_and(|listed| listed.is_empty());
+    let is_out = api_client::optional(hosts().await)?.is_some_and(|listed| listed.is_empty());
     let mut found = Vec::new();
     for container in &containers {
         let settings = container.network_settings.iter();

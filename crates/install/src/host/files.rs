@@ -54,16 +54,18 @@ impl File {
     }
 
     /// Returns the file that has this one's path now.
-    pub fn present(&self) -> Option<Self> {
-        Some(Self {
+    pub fn present(&self) -> Result<Option<Self>> {
+        let bytes = disk::found(std::fs::read(&self.path));
+        let bytes = bytes.with_context(|| format!("cannot read {}", self.path.display()))?;
+        Ok(bytes.map(|bytes| Self {
             path: self.path.clone(),
-            bytes: std::fs::read(&self.path).ok()?,
+            bytes,
             ..*self
-        })
+        }))
     }
 
     pub fn is_in_place(&self) -> bool {
-        self.present().is_some_and(|file| file.bytes == self.bytes)
+        std::fs::read(&self.path).is_ok_and(|bytes| bytes == self.bytes)
     }
 
     pub fn write(&self) -> Result<()> {

@@ -133,7 +133,10 @@ impl Step {
                 let paths = files.iter().flat_map(|file| file.path.ancestors());
                 let new = paths.filter(|path| is_absent(path));
                 undo.push(Self::Remove(new.map(Path::to_owned).collect()));
-                let former = Vec::from_iter(files.iter().filter_map(File::present));
+                let mut former = Vec::new();
+                for file in files {
+                    former.extend(file.present()?);
+                }
                 if !former.is_empty() {
                     undo.push(Self::Write(former));
                 }
@@ -193,8 +196,9 @@ pub fn remove_folders(folders: &[&str]) -> Result<()> {
     result
 }
 
+/// Whether there is certainly no such file. An undo removes only these.
 fn is_absent(path: impl AsRef<Path>) -> bool {
-    path.as_ref().symlink_metadata().is_err()
+    disk::exists(path.as_ref()).is_ok_and(|exists| !exists)
 }
 
 /// Runs a command of `systemctl` that starts the service, and adds the service's log to its error.

@@ -128,8 +128,10 @@ async fn has_peers(daemon: &str, info: &Info) -> bool {
     if info.swarm.local_node_state != "inactive" && !is_only_node {
         return true;
     }
-    let mesh = get::<Vec<MeshHost>>(daemon, "/pontoon/mesh").await;
-    !info.cluster_store.is_empty() || mesh.is_ok_and(|hosts| hosts.len() > 1)
+    let Ok(mesh) = api_client::optional(get::<Vec<MeshHost>>(daemon, "/pontoon/mesh").await) else {
+        return true;
+    };
+    !info.cluster_store.is_empty() || mesh.is_some_and(|hosts| hosts.len() > 1)
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ pub async fn to_docker(roots: &Roots, journal: &Journal, current: &Move) -> Resu
 /// Removes Pontoon's copies of Docker's objects, so that a later move brings none back to life.
 pub async fn tidy(roots: &Roots, journal: &Journal, current: &Move) -> Result<()> {
     relocation::allow_purge(roots)?;
-    if !offline::database(&roots.pontoon).exists() {
+    if !crate::folders::exists(&offline::database(&roots.pontoon)) {
         return Ok(());
     }
     containers::forget_returned(roots).await?;

@@ -166,9 +166,13 @@ pub fn is_running(pid: u64, id: &str) -> bool {
 
 /// The ids and folders of the containers in `dir`.
 pub fn container_folders(dir: &Path) -> Result<Vec<(String, PathBuf)>> {
-    let mut folders = files::entries(dir)?;
-    // The file is missing while a container is being removed.
-    folders.retain(|(_, dir)| dir.join(Container::CONFIG).exists());
+    let mut folders = Vec::new();
+    for (id, folder) in files::entries(dir)? {
+        // The file is missing while a container is being removed.
+        if files::exists(&folder.join(Container::CONFIG))? {
+            folders.push((id, folder));
+        }
+    }
     Ok(folders)
 }
 

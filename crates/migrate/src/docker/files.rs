@@ -12,12 +12,13 @@ pub fn failed(path: &Path, why: impl Display) -> Error {
     Error::system(format!("{}: {why}", path.display()))
 }
 
+pub fn exists(path: &Path) -> Result<bool> {
+    disk::exists(path).map_err(|e| failed(path, e))
+}
+
 /// `None` if there is no such file.
 pub fn read(path: &Path) -> Result<Option<Vec<u8>>> {
-    match fs::read(path) {
-        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
-        bytes => bytes.map(Some).map_err(|e| failed(path, e)),
-    }
+    disk::found(fs::read(path)).map_err(|e| failed(path, e))
 }
 
 pub fn text(path: &Path) -> Result<Option<String>> {

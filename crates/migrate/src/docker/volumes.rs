@@ -28,7 +28,7 @@ pub fn volumes(dir: &Path) -> Result<BTreeMap<String, Volume>> {
     }
     let mut found = BTreeMap::new();
     for (name, folder) in files::entries(dir)? {
-        if name.starts_with('.') || folder.join("_data").symlink_metadata().is_err() {
+        if name.starts_with('.') || !files::exists(&folder.join("_data"))? {
             continue;
         }
         let mut volume = recorded.remove(&name).unwrap_or_default();

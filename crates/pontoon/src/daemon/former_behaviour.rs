@@ -12,11 +12,14 @@ use crate::settings::{Settings, kept};
 /// Writes the [kept settings](kept) at the first start on a data root.
 pub fn record(settings: &Settings) -> Result<()> {
     let path = kept::path(&settings.data_root);
-    if path.exists() {
+    let exists = |path: &std::path::Path| {
+        disk::exists(path).with_context(|| format!("cannot read {}", path.display()))
+    };
+    if exists(&path)? {
         return Ok(());
     }
     let mut kept = BTreeMap::new();
-    if engine::offline::database(&settings.data_root).exists() {
+    if exists(&engine::offline::database(&settings.data_root))? {
         kept = former_settings(settings)?;
         kept.retain(|key, _| !settings.given_keys.contains(key));
     }

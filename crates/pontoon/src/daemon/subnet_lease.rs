@@ -32,7 +32,10 @@ pub async fn apply(mut settings: Settings) -> Result<(Settings, Option<Awaited>)
     let identity = Identity::new(&format!("/{}", wanted.store.prefix), "");
     lock_namespace(&identity.further_mark, &settings.data_root).await?;
     let file = settings.data_root.join("subnet.env");
-    let previous = std::fs::read_to_string(&file).unwrap_or_default();
+    // Without the file, the host would take another subnet than its containers have.
+    let previous = disk::found(std::fs::read(&file))
+        .with_context(|| format!("cannot read {}", file.display()))?;
+    let previous = String::from_utf8_lossy(&previous.unwrap_or_default()).into_owned();
     let (accept_mark, _) = *settings
         .firewall
         .accept_mark

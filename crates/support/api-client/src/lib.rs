@@ -50,6 +50,30 @@ impl std::fmt::Display for NoRoute {
 
 impl std::error::Error for NoRoute {}
 
+/// The daemon's message for a request that does not apply to it, such as one for the hosts of a mesh that it is not in.
+#[derive(Debug)]
+struct Declined(String);
+
+impl std::fmt::Display for Declined {
+    fn fmt(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Declined {}
+
+/// Returns `None` if the daemon has answered that it has no such route, object or feature. After a timeout, a cut-off answer or
+/// a failure in the daemon, that is unknown, and the error stays.
+pub fn optional<T>(answer: Result<T>) -> Result<Option<T>> {
+    match answer {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.is::<NoRoute>() || error.is::<NotFound>() || error.is::<Declined>() => {
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
+
 /// Returns the address of this host's daemon. Beside Docker, Pontoon has a socket of its own.
 pub fn local_daemon() -> String {
     if std::path::Path::new(OWN_SOCKET).exists() {
@@ -200,6 +224,7 @@ fn refusal(path: &str, status: StatusCode, body: &[u8]) -> anyhow::Error {
         // Docker's answer for an unknown route; an unknown container is a 404, too.
         Some("page not found") => NoRoute(path.into()).into(),
         Some(message) if status == 404 => NotFound(message.into()).into(),
+        Some(message) if status != 500 => Declined(message.into()).into(),
         Some(message) => anyhow!("{message}"),
         None => anyhow!("the daemon answered with status {}", status.as_u16()),
     }
@@ -249,6 +274,15 @@ mod tests {
         }
         assert!(head.starts_with("GET /pontoon/drift HTTP/1.1\r\nhost: docker\r\n"));
         stream.write_all(response.as_bytes()).await.unwrap();
+    }
+
+    #[test]
+    fn only_a_refusal_means_that_the_daemon_has_none() {
+        let answer = |status| optional::<()>(Err(refusal("/", status, br#"{"message":"no"}"#)));
+        assert_eq!(answer(StatusCode::NOT_FOUND).unwrap(), None);
+        assert_eq!(answer(StatusCode::SERVICE_UNAVAILABLE).unwrap(), None);
+        answer(StatusCode::INTERNAL_SERVER_ERROR).unwrap_err();
+        optional::<()>(Err(anyhow!(NO_ANSWER))).unwrap_err();
     }
 
     #[tokio::test]
