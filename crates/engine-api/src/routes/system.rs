@@ -98,16 +98,17 @@ async fn info(State(api): State<Api>, Extension(version): Extension<ApiVersion>)
     info.images = images;
     info.default_runtime = backend.engine.runtime_for_new_containers().await;
     let plugin_warnings = add_plugins(backend, &mut info.plugins);
-    let devices = backend.engine.cdi_devices().await?.into_iter();
+    let (devices, cdi_faults) = backend.engine.cdi_devices().await?;
     let device = |id| DeviceInfo {
         source: "cdi".into(),
         id,
     };
-    info.discovered_devices = devices.map(device).collect();
+    info.discovered_devices = devices.into_iter().map(device).collect();
     info.swarm = backend.cluster.info().await;
     // A manager reports the overlaps on its own host, too.
     let mut warnings = BTreeSet::from_iter(backend.networks.overlap_warnings());
     warnings.extend(plugin_warnings);
+    warnings.extend(cdi_faults.iter().map(|fault| format!("WARNING: {fault}")));
     warnings.extend(backend.networks.waiting());
     warnings.extend(backend.networks.lost_address_warnings());
     warnings.extend(backend.networks.firewall_warnings());

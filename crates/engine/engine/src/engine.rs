@@ -222,8 +222,8 @@ impl Engine {
         Ok(self.inner.containers.find(id)?.id.clone())
     }
 
-    /// The devices that the host's CDI specifications describe.
-    pub async fn cdi_devices(&self) -> Result<BTreeSet<String>> {
+    /// The devices that the host's CDI specifications describe, and what is wrong with the files that are left out.
+    pub async fn cdi_devices(&self) -> Result<(BTreeSet<String>, Vec<String>)> {
         let dirs = self.inner.runtimes.config.load().device_specs.clone();
         blocking(move || Ok(cdi::names(&dirs))).await
     }

@@ -157,13 +157,21 @@ pub(crate) fn find(requests: &[Value], dirs: &[PathBuf]) -> Result<Edits> {
     if requests.is_empty() {
         return Ok(all);
     }
-    let specs: Vec<Vec<Spec>> = dirs.iter().rev().map(|dir| load(dir)).collect();
+    let mut faults = Vec::new();
+    let specs = Vec::from_iter(dirs.iter().rev().map(|dir| load(dir, &mut faults)));
+    // A file that cannot be read may be the one that describes the device.
+    let with_faults = |mut error: Error| {
+        for fault in &faults {
+            error.message += &format!("; {fault}");
+        }
+        error
+    };
     let mut used: Vec<&Path> = Vec::new();
     let mut missing = Vec::new();
     for request in requests {
         let request = Request::deserialize(engine_types::GoJson(request))
             .map_err(|error| Error::invalid(format!("invalid device request: {error}")))?;
-        for name in request.names(&specs)? {
+        for name in request.names(&specs).map_err(with_faults)? {
             let Some((spec, device)) = lookup(&specs, &name)? else {
                 missing.push(name);
                 continue;
@@ -178,11 +186,16 @@ pub(crate) fn find(requests: &[Value], dirs: &[PathBuf]) -> Result<Edits> {
     }
     if !missing.is_empty() {
         let dirs: Vec<_> = dirs.iter().map(|dir| dir.display().to_string()).collect();
-        return Err(Error::system(format!(
-            "CDI device injection failed: unresolvable CDI devices {}: no file in {} describes them",
+        let file = if faults.is_empty() {
+            "file"
+        } else {
+            "valid file"
+        };
+        return Err(with_faults(Error::system(format!(
+            "CDI device injection failed: unresolvable CDI devices {}: no {file} in {} describes them",
             missing.join(", "),
             dirs.join(" or ")
-        )));
+        ))));
     }
     if !all.net_devices.is_empty() {
         let text = "CDI device injection failed: network devices are not supported";
@@ -191,15 +204,17 @@ pub(crate) fn find(requests: &[Value], dirs: &[PathBuf]) -> Result<Edits> {
     Ok(all)
 }
 
-/// The full names of all devices that the folders describe.
-pub(crate) fn names(dirs: &[PathBuf]) -> BTreeSet<String> {
-    let specs = dirs.iter().flat_map(|dir| load(dir));
+/// The full names of all devices that the folders describe, and what is wrong with the files that are left out.
+pub(crate) fn names(dirs: &[PathBuf]) -> (BTreeSet<String>, Vec<String>) {
+    let mut faults = Vec::new();
+    let specs = dirs.iter().flat_map(|dir| load(dir, &mut faults));
     let of = |Spec { kind, devices, .. }| {
         devices
             .into_iter()
             .map(move |device| format!("{kind}={}", device.name))
     };
-    specs.flat_map(of).collect()
+    let names = specs.flat_map(of).collect();
+    (names, faults)
 }
 
 fn lookup<'a>(specs: &'a [Vec<Spec>], name: &str) -> Result<Option<(&'a Spec, &'a SpecDevice)>> {
@@ -227,10 +242,16 @@ fn lookup<'a>(specs: &'a [Vec<Spec>], name: &str) -> Result<Option<(&'a Spec, &'
     Ok(None)
 }
 
-/// Reads the specifications in a folder. Those that are invalid are left out and logged.
-fn load(dir: &Path) -> Vec<Spec> {
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+/// Reads the specifications in a folder. Those that are invalid are left out, and named in `faults`.
+fn load(dir: &Path, faults: &mut Vec<String>) -> Vec<Spec> {
+    let entries = disk::entries(dir).unwrap_or_else(|error| {
+        faults.push(format!(
+            "cannot read the CDI folder {}: {error}",
+            dir.display()
+        ));
+        Vec::new()
+    });
+    let mut paths: Vec<PathBuf> = entries.iter().map(|entry| entry.path()).collect();
     paths.sort();
     let read = |path: PathBuf| {
         let is_yaml = match path.extension()?.to_str()? {
@@ -241,7 +262,12 @@ fn load(dir: &Path) -> Vec<Spec> {
         match parse(&path, is_yaml) {
             Ok(spec) => Some(Spec { path, ..spec }),
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "ignoring an invalid CDI specification");
+                // The other lines of an error in YAML quote the file.
+                let why = error.lines().next().unwrap_or_default();
+                faults.push(format!(
+                    "cannot read the CDI file {}: {why}",
+                    path.display()
+                ));
                 None
             }
         }
