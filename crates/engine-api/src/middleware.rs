@@ -8,7 +8,8 @@ use axum::http::{HeaderName, HeaderValue, Method, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use engine_types::Error;
-use plugin_client::{Authorization, Step};
+use plugin_client::{Authorization, Step, requester};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::Layer;
 
@@ -90,7 +91,11 @@ async fn answer(shared: &Shared, mut request: Request, next: Next) -> Result<Res
     if request.method().is_safe() {
         return Ok(next.run(request).await);
     }
-    let response = shared.changes.spawn(next.run(request)).await;
+    // The connection drops this future when its client has gone.
+    let has_gone = CancellationToken::new();
+    let _connected = has_gone.clone().drop_guard();
+    let change = requester::serve(has_gone, next.run(request));
+    let response = shared.changes.spawn(change).await;
     response.map_err(Error::system)
 }
 

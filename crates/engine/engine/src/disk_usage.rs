@@ -42,6 +42,7 @@ impl Engine {
     /// The volumes, each with its size and the number of its users.
     pub async fn volume_usage(&self) -> Result<Value> {
         let volumes = self.volumes(&Filters::default()).await?.volumes;
+        let counts = self.inner.volume_user_counts();
         let mut rows = Vec::new();
         for volume in volumes {
             // Options may mount a disk or a remote file system, which is not this host's data.
@@ -49,7 +50,7 @@ impl Engine {
                 None => i64::try_from(tree::measure(volume.mountpoint.clone().into()).await),
                 Some(_) => Ok(-1),
             };
-            let users = self.inner.volume_users(&volume.name).len();
+            let users = counts.get(&volume.name).copied().unwrap_or(0);
             let mut row = json!(volume);
             row["UsageData"] = json!({"Size": size.unwrap_or(i64::MAX), "RefCount": users});
             rows.push(row);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use engine_types::volume::{CreateRequest, ListResponse, PruneReport, Volume};
-use engine_types::{Error, ErrorKind, Filters, Result};
+use engine_types::{Error, Filters, Result};
 
 use crate::engine::{Engine, Inner};
 use crate::error::{blocking, wait};
@@ -12,7 +12,7 @@ use crate::files::directory::has_entries;
 use crate::files::tree;
 use crate::model::mount::ContainerMount;
 use crate::volume::bind_disks;
-use crate::volume::store::{ANONYMOUS, LOCAL, check};
+use crate::volume::store::{ANONYMOUS, LOCAL, Listing, check};
 
 impl Inner {
     /// Ids of the containers that have a volume or are being created with it.
@@ -28,17 +28,31 @@ impl Inner {
         users.into_iter().collect()
     }
 
+    /// The number of containers that have each volume. Unlike [`Self::volume_users`], it suits long lists.
+    pub fn volume_user_counts(&self) -> BTreeMap<String, usize> {
+        let mut users = self.volumes.all_users();
+        for container in self.containers.all() {
+            container.with(|record| {
+                for mounted in record.mounts.iter().filter(|m| m.point.r#type == "volume") {
+                    let users = users.entry(mounted.point.name.clone()).or_default();
+                    users.entry(container.id.clone()).or_default();
+                }
+            });
+        }
+        users
+            .into_iter()
+            .map(|(name, users)| (name, users.len()))
+            .collect()
+    }
+
     /// Removes a container's anonymous volumes, except those that other containers use.
     pub async fn remove_anonymous_volumes(&self, mounts: &[ContainerMount]) {
         for mounted in mounts.iter().filter(|m| m.anonymous) {
-            let name = mounted.point.name.clone();
-            let _lock = self.volumes.lock_name(&name).await;
-            if !self.volume_users(&name).is_empty() {
+            let lock = self.volumes.lock_name(&mounted.point.name).await;
+            if !self.volume_users(lock.name()).is_empty() {
                 continue;
             }
-            let volumes = self.volumes.clone();
-            let deleted = blocking(move || volumes.delete(&name, false)).await;
-            if let Err(error) = deleted {
+            if let Err(error) = self.volumes.delete(lock, false).await {
                 tracing::warn!(name = mounted.point.name, %error, "failed to remove anonymous volume");
             }
         }
@@ -47,12 +61,8 @@ impl Inner {
 
 impl Engine {
     pub async fn volume_create(&self, request: CreateRequest) -> Result<Volume> {
-        let volumes = self.inner.volumes.clone();
-        blocking(move || {
-            let (name, _) = volumes.create(request, None)?;
-            volumes.get(&name)
-        })
-        .await
+        let (name, _) = self.inner.volumes.create(request, None).await?;
+        self.inner.volumes.get(&name).await
     }
 
     /// Tells for each of these volumes whether it has data, if this host keeps it. Without names, it lists all that are not anonymous.
@@ -62,12 +72,13 @@ impl Engine {
     ) -> Result<BTreeMap<String, bool>> {
         // On the wrong disk, every volume would seem to be gone.
         self.check_data_root()?;
-        let volumes = self.inner.volumes.clone();
-        blocking(move || {
+        let volumes = &self.inner.volumes;
+        let wanted = names.clone();
+        let local = volumes.on_disk(move |volumes| {
             let mut found = BTreeMap::new();
             for name in volumes.local_names()? {
                 let (labels, options) = volumes.labels_and_options(&name).unwrap_or_default();
-                let is_wanted = match &names {
+                let is_wanted = match &wanted {
                     Some(names) => names.contains(&name),
                     None => !labels.unwrap_or_default().contains_key(ANONYMOUS),
                 };
@@ -77,37 +88,42 @@ impl Engine {
                     found.insert(name, has_data);
                 }
             }
-            for name in names.into_iter().flatten() {
-                // It is not gone if it has a device, or belongs to a plugin.
-                let is_gone = || {
-                    let error = volumes.get(&name).err();
-                    error.is_some_and(|error| error.kind == ErrorKind::NotFound)
-                        && volumes.check_present(&name).is_ok()
-                };
-                if !found.contains_key(&name) && !is_gone() {
-                    found.insert(name, false);
-                }
-            }
             Ok(found)
-        })
-        .await
+        });
+        let mut found = local.await?;
+        for name in names.into_iter().flatten() {
+            if !found.contains_key(&name) && !self.is_volume_gone(&name).await {
+                found.insert(name, false);
+            }
+        }
+        Ok(found)
     }
 
-    /// The volumes, with a warning for each plugin whose volumes are missing.
+    /// Whether a volume is certainly gone. It is not while its plugin or its disk is away.
+    async fn is_volume_gone(&self, name: &str) -> bool {
+        let volumes = &self.inner.volumes;
+        if !matches!(volumes.find(name).await, Ok(None)) {
+            return false;
+        }
+        let name = name.to_owned();
+        let checked = volumes.on_disk(move |volumes| volumes.check_present(&name));
+        checked.await.is_ok()
+    }
+
+    /// The volumes, with a warning for each volume or plugin that is left out.
     pub async fn volumes(&self, filters: &Filters) -> Result<ListResponse> {
         filters.validate(&["dangling", "driver", "label", "name"])?;
         let dangling = filters.boolean("dangling")?;
         let names = filters.patterns("name")?;
-        let volumes = self.inner.volumes.clone();
-        let (all, warnings) = blocking(move || volumes.all()).await?;
-        let kept = all.into_iter().filter(|volume| {
+        let Listing { volumes, warnings } = self.inner.volumes.all().await?;
+        let users = dangling.map_or_default(|_| self.inner.volume_user_counts());
+        let kept = volumes.into_iter().filter(|volume| {
             names.accept(&volume.name)
                 && filters.any("driver", |want| {
                     self.inner.volumes.full_name(want) == volume.driver
                 })
                 && filters.labels_match("label", &volume.labels.clone().unwrap_or_default())
-                && dangling
-                    .is_none_or(|want| want == self.inner.volume_users(&volume.name).is_empty())
+                && dangling.is_none_or(|want| want != users.contains_key(&volume.name))
         });
         Ok(ListResponse {
             volumes: kept.collect(),
@@ -116,26 +132,28 @@ impl Engine {
     }
 
     pub async fn volume(&self, name: &str) -> Result<Volume> {
-        let (volumes, name) = (self.inner.volumes.clone(), name.to_owned());
-        blocking(move || volumes.get(&name)).await
+        self.inner.volumes.get(name).await
     }
 
     /// Returns a volume that this host has created or used. Fails if it only seems to be missing or empty, because its disk is.
     pub async fn recorded_volume(&self, name: &str) -> Result<Option<Volume>> {
         self.check_data_root()?;
-        let volumes = self.inner.volumes.clone();
-        let name = name.to_owned();
-        blocking(move || {
-            if check(&name).is_err() {
-                return Ok(None);
-            }
-            let driver = volumes.driver(&name)?;
+        if check(name).is_err() {
+            return Ok(None);
+        }
+        let volumes = &self.inner.volumes;
+        let own = name.to_owned();
+        let driver = volumes.on_disk(move |volumes| {
+            let driver = volumes.driver(&own)?;
             if driver.as_deref().is_none_or(|driver| driver == LOCAL) {
-                volumes.check_present(&name)?;
+                volumes.check_present(&own)?;
             }
-            driver.map(|_| volumes.get(&name)).transpose()
-        })
-        .await
+            Ok(driver)
+        });
+        if driver.await?.is_none() {
+            return Ok(None);
+        }
+        volumes.get(name).await.map(Some)
     }
 
     /// Fails if a path has been on a file system that is not mounted.
@@ -176,11 +194,21 @@ impl Engine {
 
     /// Gives a local volume another name. Containers that have it keep the old name.
     pub async fn volume_rename(&self, name: &str, new: &str) -> Result<()> {
-        let _lock = self.inner.volumes.lock_name(name).await;
-        let volumes = self.inner.volumes.clone();
-        let name = name.to_owned();
-        let new = new.to_owned();
-        blocking(move || volumes.rename(&name, &new)).await
+        if name == new {
+            return Err(Error::invalid(format!(
+                "volume {name} has that name already"
+            )));
+        }
+        let volumes = &self.inner.volumes;
+        // In the order of the names, so that two renames do not wait for each other.
+        let mut from = volumes.lock_name(name.min(new)).await;
+        let mut to = volumes.lock_name(name.max(new)).await;
+        if new < name {
+            std::mem::swap(&mut from, &mut to);
+        }
+        volumes
+            .on_disk(move |volumes| volumes.rename(&from, &to))
+            .await
     }
 
     /// Whether this host has created or used the volume. Asks no plugin.
@@ -190,23 +218,29 @@ impl Engine {
 
     /// With `force`, it is no error if the volume is missing. A volume in use is never removed.
     pub async fn volume_remove(&self, name: &str, force: bool) -> Result<()> {
-        let _lock = self.inner.volumes.lock_name(name).await;
+        let volumes = &self.inner.volumes;
+        let locked = volumes.await_name(name).await;
+        let lock = locked.map_err(|error| error.context(format!("remove {name}")))?;
         // Its plugin may be gone, or may have forgotten it.
         let is_recorded = self.has_volume_record(name)?;
-        match self.volume(name).await {
-            Err(error) if force && error.kind == ErrorKind::NotFound && !is_recorded => {
-                self.inner.volumes.forget_listed(name);
-                let used = self.inner.volumes.used.clone();
-                let name = name.to_owned();
-                return blocking(move || used.forget_volume(&name)).await;
+        match volumes.find(name).await {
+            Ok(None) if force && !is_recorded => {
+                volumes.forget_listed(name);
+                return volumes
+                    .on_disk(move |volumes| volumes.used.forget_volume(lock.name()))
+                    .await;
             }
-            Err(mut error) if !force && error.kind == ErrorKind::NotFound && is_recorded => {
-                error.message += ": this host still has a record of it, which --force removes";
-                return Err(error);
+            Ok(None) if !force => {
+                let mut text = format!("get {name}: no such volume");
+                if is_recorded {
+                    text +=
+                        " in its plugin: this host still has a record of it, which --force removes";
+                }
+                return Err(Error::not_found(text));
             }
             Err(error) if !force => return Err(error),
             _ => {}
-        };
+        }
         let users = self.inner.volume_users(name);
         if !users.is_empty() {
             return Err(Error::conflict(format!(
@@ -214,8 +248,7 @@ impl Engine {
                 users.join(", ")
             )));
         }
-        let (volumes, name) = (self.inner.volumes.clone(), name.to_owned());
-        blocking(move || volumes.delete(&name, force)).await
+        volumes.delete(lock, force).await
     }
 
     /// Removes unused volumes that are not `needed`: anonymous ones and, with the filter `all`, the others.
@@ -230,8 +263,8 @@ impl Engine {
         let (inner, filters) = (self.inner.clone(), filters.clone());
         let report = blocking(move || {
             let mut report = PruneReport::default();
-            for volume in inner.volumes.all_local()? {
-                let _lock = wait(inner.volumes.lock_name(&volume.name));
+            for volume in inner.volumes.all_local()?.volumes {
+                let lock = wait(inner.volumes.lock_name(&volume.name));
                 // It may have been replaced since it was listed.
                 let Ok(volume) = inner.volumes.get_local(&volume.name) else {
                     continue;
@@ -240,7 +273,7 @@ impl Engine {
                 // Those with a file system of their own take no space here. Docker leaves them alone, too.
                 let wanted = volume.options.is_none()
                     && !needed.contains(&volume.name)
-                    && inner.volumes.exists(&volume.name)
+                    && inner.volumes.is_local(&volume.name) == Ok(true)
                     && (all || labels.contains_key(ANONYMOUS))
                     && filters.selects_labels(&labels)
                     && inner.volume_users(&volume.name).is_empty();
@@ -248,7 +281,7 @@ impl Engine {
                     continue;
                 }
                 let size = tree::size(Path::new(&volume.mountpoint));
-                match inner.volumes.delete(&volume.name, false) {
+                match inner.volumes.erase(&lock, LOCAL, false) {
                     Ok(()) => {
                         report.space_reclaimed = size.saturating_add(report.space_reclaimed);
                         report.volumes_deleted.push(volume.name);

@@ -23,6 +23,7 @@ use crate::ingress::Ingress;
 use crate::locks::{NetworkLock, NetworkLocks, PerId};
 use crate::model::{Network, Scope};
 use crate::policies::Policies;
+use crate::replays::Replays;
 use crate::resolver_client::ResolverClient;
 use crate::state::State;
 use crate::store::{Records, SANDBOXES};
@@ -47,6 +48,7 @@ pub(crate) struct Context {
     pub store: Arc<Records>,
     pub events: Events,
     pub policies: Policies,
+    pub replays: Replays,
     pub resolvers: ResolverClient,
     pub ingress: Ingress,
     /// By the scope of the networks that they manage.
@@ -108,6 +110,7 @@ impl Context {
         let (local_endpoints, _) = watch::channel(Arc::new(state.local_endpoints()));
         Self {
             policies: Policies::new(config.flows),
+            replays: Replays::default(),
             resolvers,
             ingress: Ingress::new(config.proxy_relay.clone()),
             config,
@@ -206,11 +209,29 @@ impl Context {
         });
     }
 
-    /// Adds, replaces or removes a network on the disk and in memory, or in neither.
-    ///
-    /// Both are one job of another thread, which ends even if the caller is dropped, and keeps the
-    /// lock until then.
+    /// Replaces or removes a network on the disk and in memory, or in neither. Fails if the network has been removed, so that a
+    /// copy from before the lock cannot bring it back.
     pub async fn commit_network(
+        &self,
+        network_lock: &NetworkLock,
+        network: Option<Network>,
+    ) -> Result<()> {
+        self.state().network(network_lock.id())?;
+        self.write_network(network_lock, network).await
+    }
+
+    /// Like [`Self::commit_network`], for a network that this host need not have yet.
+    pub async fn commit_new_network(
+        &self,
+        network_lock: &NetworkLock,
+        network: Network,
+    ) -> Result<()> {
+        self.write_network(network_lock, Some(network)).await
+    }
+
+    /// The disk and the memory change in one job of another thread, which ends even if the caller is dropped, and keeps the lock
+    /// until then.
+    async fn write_network(
         &self,
         network_lock: &NetworkLock,
         network: Option<Network>,

@@ -9,7 +9,8 @@ use crate::model::{Endpoint, Mapping, Network, Publish, Sandbox};
 use crate::store::{Records, SANDBOXES};
 
 pub fn stored(dir: &Path) -> Result<Vec<Network>> {
-    if !dir.exists() {
+    let failed = |error| engine_types::Error::system(format!("read {}: {error}", dir.display()));
+    if !disk::exists(dir).map_err(failed)? {
         return Ok(Vec::new());
     }
     let records = Records::open(dir)?;

@@ -68,6 +68,7 @@ pub mod plugin;
 mod plugin_interface;
 mod policies;
 pub mod ports;
+mod replays;
 mod resolv_conf;
 mod resolver_client;
 pub mod resolvers;

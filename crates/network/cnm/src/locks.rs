@@ -8,16 +8,17 @@
 //! 2. One sandbox (`Context::lock_sandbox`).
 //! 3. One network exclusively, or several shared in the order of their ids (`NetworkLocks`).
 //! 4. The rows of on-demand networks, in the order of their ids (`Context::lock_network_rows`).
+//!    They are given up during calls to plugins (`controller/row_locks.rs`).
 //! 5. `Context::creating_gateway_bridge`. Its holder also locks the new network, as in step 3.
 //!    That never waits, because nobody else knows the network's id yet.
 //! 6. One of `Policies::lock_filters`, `ResolverClient::lock`, `Context::installing`,
-//!    `Context::link_rows` and `Context::relayed_ports`.
+//!    `Context::link_rows` and `Context::relayed_ports`, or an IPAM plugin's in `Replays::locks`.
 //!
 //! These block the thread, and are never held across an await:
 //!
 //! 7. `Context::state`.
 //! 8. One of the others: `Policies::watching`, a `Backlog`, a `PerId`, the table of `Ports`, the
-//!    store, and the context's `control_planes`, `waiting`, `sent_packets` and two watch channels.
+//!    store, and the context's `control_planes`, `waiting`, `sent_packets`, `Replays::told` and two watch channels.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

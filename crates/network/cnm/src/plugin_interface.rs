@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use engine_types::{Error, ErrorKind, Result};
 use ipnet::IpNet;
 use netstate::Mac;
+use tokio::sync::watch;
 
 use crate::driver::Driver;
 use crate::model::{Endpoint, Joined, Mapping, Network, SandboxSpec, Scope};
@@ -22,6 +23,10 @@ use crate::model::{Endpoint, Joined, Mapping, Network, SandboxSpec, Scope};
 pub trait Plugins: Send + Sync + 'static {
     /// The driver that derives rows from the plugin's answers. The plugin need not run.
     fn driver(&self, name: &str, scope: Scope) -> Arc<dyn Driver>;
+    /// The one name of a plugin that users can write in several ways.
+    fn full_name(&self, name: &str) -> String;
+    /// Fires when a plugin may have restarted.
+    fn changes(&self) -> watch::Receiver<()>;
     /// An activated network plugin whose capabilities are known.
     async fn network(&self, name: &str) -> Result<Arc<dyn NetworkPlugin>>;
     async fn ipam(&self, name: &str) -> Result<Arc<dyn IpamPlugin>>;
@@ -32,6 +37,8 @@ pub trait Plugins: Send + Sync + 'static {
 pub trait NetworkPlugin: Send + Sync + 'static {
     /// `Local` or `Global`.
     fn scope(&self) -> Scope;
+    /// Grows when the plugin restarts.
+    fn activation(&self) -> u64;
     /// Whether its networks reach other hosts, so that it has to know the swarm's nodes.
     fn is_multi_host(&self) -> bool;
     /// Tells the plugin that a node has joined or left.
@@ -87,9 +94,11 @@ pub struct Answer {
 /// Docker's IPAM plugin protocol.
 #[async_trait]
 pub trait IpamPlugin: Send + Sync + 'static {
+    /// Grows when the plugin restarts.
+    fn activation(&self) -> u64;
     /// Whether a request for an endpoint's address has to contain its MAC address.
     fn requires_mac(&self) -> bool;
-    /// Whether the plugin wants all pools and addresses requested again after a restart of this daemon.
+    /// Whether the plugin wants all pools and addresses requested again after it or this daemon has restarted.
     fn requires_replay(&self) -> bool;
     /// Returns the same plugin, whose refusals can be told from other failures by their kind.
     fn with_refusals_as(&self, kind: ErrorKind) -> Box<dyn IpamPlugin>;

@@ -201,7 +201,7 @@ fn changes<'a, T: Serialize + DeserializeOwned + 'a>(
 /// Copies the state of a controller that has ended to another directory, unless that has a copy already.
 pub fn copy_state(from: &Path, to: &Path) -> std::io::Result<()> {
     for name in [SAVED_FILE, LIVE_FILE] {
-        if !to.join(name).exists() {
+        if !disk::exists(&to.join(name))? {
             let partial = to.join("partial");
             std::fs::copy(from.join(name), &partial)?;
             disk::rename(&partial, &to.join(name), disk::Survives::Crash)?;

@@ -2,12 +2,12 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use engine_types::Error;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::header::{ACCEPT, CONTENT_TYPE, HOST};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -18,17 +18,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::SemaphorePermit;
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::address::Address;
 use crate::discovery::PluginSpec;
-use crate::wire::{self, MIME};
+use crate::requester::{Gone, unless_gone};
+use crate::share::{Effect, LIST_METHOD, Share};
+use crate::wire::{self, AnswerError, MIME};
 
 /// Maximum size of an answer. Those of the protocol are much smaller.
 const MAX_ANSWER: usize = 1 << 20;
-/// The call whose answer grows with the number of volumes.
-pub(crate) const LIST_METHOD: &str = "VolumeDriver.List";
+/// Maximum size of a list of volumes: about 500,000 with their mount points.
 const MAX_LIST: usize = 64 << 20;
 /// Time limit of a call. Until then, a failed connection is retried after 1, 2, 4 … seconds, as in Docker.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -49,6 +51,23 @@ pub enum CallError {
         plugin: String,
         method: &'static str,
         seconds: u64,
+    },
+    /// The call has not been sent.
+    #[error("plugin {plugin:?} has not answered {open} earlier calls, so {method} was not sent")]
+    Busy {
+        plugin: String,
+        method: &'static str,
+        open: usize,
+    },
+    #[error(transparent)]
+    Gone(#[from] Gone),
+    #[error(
+        "the answer of plugin {plugin:?} to {method} is longer than the limit of {mebibytes} MiB"
+    )]
+    TooLong {
+        plugin: String,
+        method: &'static str,
+        mebibytes: usize,
     },
     #[error("request {method} to plugin {plugin:?} failed: {why}")]
     Interrupted {
@@ -108,7 +127,10 @@ pub struct Client {
     address: Address,
     tls: Option<Arc<ClientConfig>>,
     pub timeout: Duration,
+    /// Grows with each activation of a plugin.
+    pub activation: u64,
     hangs: Arc<AtomicBool>,
+    share: Arc<Share>,
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -116,6 +138,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl Client {
     pub fn new(plugin: &str, spec: &PluginSpec, timeout: Duration) -> Result<Self, String> {
+        static ACTIVATIONS: AtomicU64 = AtomicU64::new(1);
         let tls = match spec.address {
             Address::Tcp { tls: true, .. } => Some(spec.tls.client()?),
             _ => None,
@@ -125,7 +148,9 @@ impl Client {
             address: spec.address.clone(),
             tls,
             timeout,
+            activation: ACTIVATIONS.fetch_add(1, Ordering::Relaxed),
             hangs: Arc::default(),
+            share: Arc::new(Share::new()),
         })
     }
 
@@ -135,7 +160,44 @@ impl Client {
     }
 
     /// Like [`Client::call`], but ends at `end` at the latest.
-    pub async fn call_until<T: DeserializeOwned>(
+    pub async fn call_until<T: DeserializeOwned + Send + 'static>(
+        &self,
+        end: Instant,
+        method: &'static str,
+        request: &impl Serialize,
+    ) -> Result<T, CallError> {
+        let _turn = self.turn(end.min(self.deadline()), method).await?;
+        self.exchange(end, method, request).await
+    }
+
+    /// The time limit applies to the wait for a turn and then to the call, so that none is sent with too little time to finish.
+    pub async fn call<T: DeserializeOwned + Send + 'static>(
+        &self,
+        method: &'static str,
+        request: &impl Serialize,
+    ) -> Result<T, CallError> {
+        let _turn = self.turn(self.deadline(), method).await?;
+        self.exchange(self.deadline(), method, request).await
+    }
+
+    async fn turn(
+        &self,
+        end: Instant,
+        method: &'static str,
+    ) -> Result<SemaphorePermit<'_>, CallError> {
+        let (turns, open) = self.share.turns(Effect::of(method));
+        let wait = tokio::time::timeout_at(end.into(), turns.acquire());
+        match before_sending(method, wait).await? {
+            Ok(Ok(turn)) => Ok(turn),
+            _ => Err(CallError::Busy {
+                plugin: self.plugin.clone(),
+                method,
+                open,
+            }),
+        }
+    }
+
+    async fn exchange<T: DeserializeOwned + Send + 'static>(
         &self,
         end: Instant,
         method: &'static str,
@@ -157,23 +219,30 @@ impl Client {
         }
         let called = tokio::time::timeout_at(end.into(), self.send(end, method, body.into()));
         let called = called.await;
+        if let Ok(Err(CallError::Gone(gone))) = called {
+            return Err(gone.into());
+        }
         if called.is_ok() || limit >= HANGING {
             self.hangs.store(called.is_err(), Ordering::Relaxed);
         }
         let answer = called.map_err(timed_out)??;
-        wire::parse_answer(&answer).map_err(|error| match error {
-            wire::AnswerError::Refused(text) => CallError::Refused(text),
-            wire::AnswerError::Invalid(why) => self.invalid_answer(method, &why),
+        self.parse(answer).await.map_err(|error| match error {
+            AnswerError::Refused(text) => CallError::Refused(text),
+            AnswerError::Invalid(why) => self.invalid_answer(method, &why),
         })
     }
 
-    pub async fn call<T: DeserializeOwned>(
+    async fn parse<T: DeserializeOwned + Send + 'static>(
         &self,
-        method: &'static str,
-        request: &impl Serialize,
-    ) -> Result<T, CallError> {
-        self.call_until(Instant::now() + self.timeout, method, request)
-            .await
+        answer: Bytes,
+    ) -> Result<T, AnswerError> {
+        if answer.len() <= MAX_ANSWER {
+            return wire::parse_answer(&answer);
+        }
+        // A long list would keep one of the runtime's few threads for seconds.
+        let _one_at_a_time = self.share.parsing.lock().await;
+        let parsed = tokio::task::spawn_blocking(move || wire::parse_answer(&answer)).await;
+        parsed.map_err(|error| AnswerError::Invalid(error.to_string()))?
     }
 
     pub fn invalid_answer(&self, method: &'static str, why: &dyn ToString) -> CallError {
@@ -203,15 +272,11 @@ impl Client {
             match self.connect().await {
                 Ok(stream) => break stream,
                 Err(error) if Instant::now() + pause >= end => {
-                    return Err(CallError::Unreachable {
-                        plugin: self.plugin.clone(),
-                        address: self.address.to_string(),
-                        why: go_style(&error),
-                    });
+                    return Err(self.unreachable(&error));
                 }
                 Err(error) => {
                     tracing::info!(plugin = self.plugin, %error, "cannot reach the plugin: trying again in {pause:?}");
-                    tokio::time::sleep(pause).await;
+                    before_sending(method, tokio::time::sleep(pause)).await?;
                 }
             }
         };
@@ -243,14 +308,15 @@ impl Client {
             MAX_ANSWER
         };
         let body = Limited::new(answer.into_body(), limit);
-        let body = body.collect().await.map_err(|e| {
-            self.invalid_answer(
+        let body = body.collect().await.map_err(|error| {
+            if !error.is::<LengthLimitError>() {
+                return interrupted(error.as_ref());
+            }
+            CallError::TooLong {
+                plugin: self.plugin.clone(),
                 method,
-                &format!(
-                    "the answer cannot be read, or is longer than {} MiB: {e}",
-                    limit >> 20
-                ),
-            )
+                mebibytes: limit >> 20,
+            }
         })?;
         drop(connection);
         let body = body.to_bytes();
@@ -264,9 +330,22 @@ impl Client {
         }
     }
 
-    /// Whether somebody listens at the plugin's address.
-    pub async fn is_reachable(&self) -> bool {
-        self.connect().await.is_ok()
+    /// Whether somebody listens at the plugin's address. That is unknown if its backlog is full, or its host is out of reach.
+    pub async fn listens(&self) -> Result<bool, CallError> {
+        use io::ErrorKind::{ConnectionRefused, NotFound};
+        match self.connect().await {
+            Ok(_) => Ok(true),
+            Err(error) if matches!(error.kind(), ConnectionRefused | NotFound) => Ok(false),
+            Err(error) => Err(self.unreachable(&error)),
+        }
+    }
+
+    fn unreachable(&self, error: &io::Error) -> CallError {
+        CallError::Unreachable {
+            plugin: self.plugin.clone(),
+            address: self.address.to_string(),
+            why: go_style(error),
+        }
     }
 
     async fn connect(&self) -> io::Result<Box<dyn Stream>> {
@@ -285,6 +364,14 @@ impl Client {
             }
         })
     }
+}
+
+/// Waits for the chance to send a call. One that begins something is given up if the client has gone.
+async fn before_sending<T>(method: &str, wait: impl Future<Output = T>) -> Result<T, Gone> {
+    if Effect::of(method) == Effect::Begin {
+        return unless_gone(wait).await;
+    }
+    Ok(wait.await)
 }
 
 /// Formats an error as Go does: `connection refused` instead of `Connection refused (os error 111)`.

@@ -1,8 +1,9 @@
 //! Plugin discovery: a plugin is a socket with its name, or a specification file with its address.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::FileTypeExt as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use serde::Deserialize;
 
@@ -17,6 +18,19 @@ const MAX_SPEC: u64 = 64 << 10;
 pub struct PluginSpec {
     pub address: Address,
     pub tls: TlsConfig,
+}
+
+/// The inode and the creation time of a socket's file. A plugin that restarts creates another.
+pub type SocketId = (u64, SystemTime);
+
+impl PluginSpec {
+    pub fn socket_id(&self) -> Option<SocketId> {
+        let Address::Unix(path) = &self.address else {
+            return None;
+        };
+        let file = path.metadata().ok()?;
+        Some((file.ino(), file.modified().ok()?))
+    }
 }
 
 /// A `.json` file.
@@ -39,7 +53,8 @@ pub fn find(dirs: &[PathBuf], name: &str) -> Result<Option<PluginSpec>, String> 
         return Ok(None);
     }
     for path in dirs.iter().flat_map(|dir| candidates(dir, name, "sock")) {
-        if path.metadata().is_ok_and(|m| m.file_type().is_socket()) {
+        let file = disk::found(path.metadata()).map_err(|e| with_path(&path, e))?;
+        if file.is_some_and(|file| file.file_type().is_socket()) {
             let address = Address::Unix(path);
             let tls = TlsConfig::default();
             return Ok(Some(PluginSpec { address, tls }));
@@ -61,9 +76,12 @@ pub fn find(dirs: &[PathBuf], name: &str) -> Result<Option<PluginSpec>, String> 
 }
 
 /// Finds the names of all plugins: those of sockets and specification files, and of folders that may have one.
-pub fn names(dirs: &[PathBuf]) -> BTreeSet<String> {
-    let entries = dirs.iter().filter_map(|dir| std::fs::read_dir(dir).ok());
-    let names = entries.flatten().flatten().filter_map(|entry| {
+pub fn names(dirs: &[PathBuf]) -> Result<BTreeSet<String>, String> {
+    let mut entries = Vec::new();
+    for dir in dirs {
+        entries.extend(disk::entries(dir).map_err(|e| with_path(dir, e))?);
+    }
+    let names = entries.into_iter().filter_map(|entry| {
         let path = PathBuf::from(entry.file_name());
         let known = path
             .extension()
@@ -71,7 +89,7 @@ pub fn names(dirs: &[PathBuf]) -> BTreeSet<String> {
         let name = path.file_stem()?.to_str()?.to_owned();
         known.then_some(name)
     });
-    names.collect()
+    Ok(names.collect())
 }
 
 /// Returns `<dir>/<name>.<ext>` and `<dir>/<name>/<name>.<ext>`.
@@ -92,7 +110,7 @@ fn is_valid_name(name: &str) -> bool {
 }
 
 fn read(path: &Path) -> Result<Option<String>, String> {
-    let Ok(metadata) = path.metadata() else {
+    let Some(metadata) = disk::found(path.metadata()).map_err(|e| with_path(path, e))? else {
         return Ok(None);
     };
     if !metadata.is_file() || metadata.len() > MAX_SPEC {
@@ -171,7 +189,7 @@ mod tests {
         ] {
             assert_eq!(found(name), expected, "{name}");
         }
-        let all = names(&dirs).into_iter().collect::<Vec<_>>();
+        let all = names(&dirs).unwrap().into_iter().collect::<Vec<_>>();
         assert_eq!(all, ["bad", "deep", "far", "flat", "plain", "text"]);
         let tls = find(&dirs, "far").unwrap().unwrap().tls;
         assert_eq!(tls.ca_file, "/ca");

@@ -43,7 +43,7 @@ impl IpamDriver {
         })
     }
 
-    async fn call<T: DeserializeOwned>(
+    async fn call<T: DeserializeOwned + Send + 'static>(
         &self,
         method: &'static str,
         request: &(impl Serialize + Sync),
@@ -55,6 +55,10 @@ impl IpamDriver {
 
 #[async_trait]
 impl IpamPlugin for IpamDriver {
+    fn activation(&self) -> u64 {
+        self.client.activation
+    }
+
     fn requires_mac(&self) -> bool {
         self.capabilities.requires_mac
     }

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! A plugin is somebody else's program. It may be slow, dead, wrong or malicious. So every call has a time limit, every
-//! answer has a size limit and is validated, and no plugin has to wait for another one.
+//! answer has a size limit and is validated, and no plugin has to wait for another one. Each plugin has a limited number of open
+//! calls (`share.rs`), and a request stops waiting when its client has gone ([`requester`]).
 //!
 //! The crate `plugin-server` is the other side: our bridge driver and address pools as a plugin of another engine.
 //!
@@ -27,6 +28,8 @@ mod managed;
 mod network;
 pub mod options;
 mod registry;
+pub mod requester;
+mod share;
 mod tls;
 mod volume;
 pub mod wire;

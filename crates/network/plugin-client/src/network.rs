@@ -86,6 +86,10 @@ impl NetworkPlugin for NetworkDriver {
         self.scope
     }
 
+    fn activation(&self) -> u64 {
+        self.client.activation
+    }
+
     fn is_multi_host(&self) -> bool {
         self.multi_host
     }
@@ -219,6 +223,7 @@ impl NetworkPlugin for NetworkDriver {
         if let Err(
             CallError::InvalidAnswer { .. }
             | CallError::Timeout { .. }
+            | CallError::TooLong { .. }
             | CallError::Interrupted { .. },
         ) = answer
         {

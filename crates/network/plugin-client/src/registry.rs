@@ -9,14 +9,14 @@ use async_trait::async_trait;
 use cnm::driver::Driver;
 use cnm::model::Scope;
 use cnm::plugin::{IpamPlugin, NetworkPlugin};
-use engine_types::{Error, Result};
+use engine_types::{Error, ErrorKind, Result};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::address::Address;
 use crate::client::{Client, DEFAULT_TIMEOUT};
-use crate::discovery::{PluginSpec, find, names};
+use crate::discovery::{PluginSpec, SocketId, find, names};
 use crate::ipam::IpamDriver;
 use crate::log::LogDriver;
 use crate::managed::{Kind, Managed, State};
@@ -53,10 +53,18 @@ pub struct Plugins {
     activating: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
+/// One run of a plugin. The next run is activated again.
 #[derive(Clone, PartialEq)]
 enum Source {
-    Host(PluginSpec),
+    Host(PluginSpec, Option<SocketId>),
     Managed(Managed),
+}
+
+impl Source {
+    fn host(spec: PluginSpec) -> Self {
+        let socket = spec.socket_id();
+        Self::Host(spec, socket)
+    }
 }
 
 /// A plugin after its activation.
@@ -95,7 +103,7 @@ impl Plugins {
         self.changes.send_replace(());
     }
 
-    /// Fires when a managed plugin has changed. Plugins on the host come and go without notice.
+    /// Fires when a managed plugin has changed, or any plugin has been activated. Plugins on the host come and go without notice.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
@@ -139,7 +147,7 @@ impl Plugins {
         }
         let active = self.active.lock().clone();
         for (name, plugin) in active {
-            if let Source::Host(spec) = plugin.source
+            if let Source::Host(spec, _) = plugin.source
                 && find(&self.dirs, &name) == Ok(Some(spec))
             {
                 known.extend(plugin.kinds.iter().map(|kind| (*kind, name.clone())));
@@ -150,12 +158,15 @@ impl Plugins {
 
     /// Like [`Self::known`], after the host's new plugins have had a few seconds to say what they are.
     pub async fn available(&self) -> Vec<(Kind, String)> {
-        let names = names(&self.dirs);
+        let names = names(&self.dirs).unwrap_or_else(|error| {
+            tracing::debug!(error, "cannot look for new plugins");
+            BTreeSet::new()
+        });
         join_all(names.iter().map(|name| self.scan(name))).await;
         self.known()
     }
 
-    /// Activates a plugin of the host if it listens. The error says that it does not answer.
+    /// Activates a plugin of the host if it listens. Returns an error if it is unknown what the plugin is.
     async fn scan(&self, name: &str) -> Option<Result<ActivePlugin>> {
         let spec = find(&self.dirs, name).ok()??;
         let client = Client::new(name, &spec, self.timeout).ok()?;
@@ -163,17 +174,23 @@ impl Plugins {
         let limit = if was_silent { WHILE_HANGING } else { SCAN };
         let activated = tokio::time::timeout(limit, async {
             // Do not wait for a plugin that has ended and left its socket.
-            if !client.is_reachable().await {
-                return None;
+            match client.listens().await {
+                Ok(true) => {}
+                Ok(false) => return None,
+                Err(error) => return Some(Err(error.into())),
             }
-            self.activated(name, Source::Host(spec)).await.ok()
+            match self.activated(name, Source::host(spec)).await {
+                // The program does not speak the protocol, and so has no volumes.
+                Err(error) if error.kind != ErrorKind::Unavailable => None,
+                activated => Some(activated),
+            }
         });
         let Ok(plugin) = activated.await else {
             self.silent.lock().insert(name.to_owned());
             return Some(Err(no_answer(name)));
         };
         self.silent.lock().remove(name);
-        plugin.map(Ok)
+        plugin
     }
 
     async fn get(&self, name: &str, kind: Kind) -> Result<ActivePlugin> {
@@ -188,7 +205,7 @@ impl Plugins {
                 })?;
                 let spec =
                     spec.ok_or_else(|| Error::not_found(format!("plugin {name:?} not found")))?;
-                self.activated(name, Source::Host(spec)).await?
+                self.activated(name, Source::host(spec)).await?
             }
         };
         if !plugin.kinds.contains(&kind) {
@@ -247,6 +264,7 @@ impl Plugins {
         }
         let active = self.activate(name, source).await?;
         self.active.lock().insert(name.to_owned(), active.clone());
+        self.changes.send_replace(());
         Ok(active)
     }
 
@@ -256,9 +274,14 @@ impl Plugins {
                 .map_err(|why| Error::system(format!("plugin {name:?}: {why}")))
         };
         let (client, kinds) = match &source {
-            Source::Host(spec) => {
+            Source::Host(spec, _) => {
                 let client = connect(spec, self.timeout)?;
-                let manifest: Manifest = client.call("Plugin.Activate", &()).await?;
+                let manifest: Manifest = match client.call("Plugin.Activate", &()).await {
+                    Err(error) if error.is_unknown_method() => return Err(error.into()),
+                    answer => {
+                        answer.map_err(|error| error.with_refusal_as(ErrorKind::Unavailable))?
+                    }
+                };
                 let kinds = manifest
                     .implements
                     .iter()
@@ -300,7 +323,7 @@ impl Plugins {
     pub async fn log_driver(&self, name: &str) -> Result<LogDriver> {
         let plugin = self.get(name, Kind::Log).await?;
         let root = match plugin.source {
-            Source::Host(_) => "/".into(),
+            Source::Host(..) => "/".into(),
             Source::Managed(managed) => managed.log_root,
         };
         Ok(LogDriver {
@@ -314,8 +337,10 @@ impl Plugins {
     }
 
     /// The volume drivers of all plugins, by name. An error for a plugin that is not ready within a few seconds.
-    pub async fn volume_drivers(&self) -> Vec<(String, Result<VolumeDriver>)> {
-        let on_host = names(&self.dirs).into_iter().map(async |name| {
+    pub async fn volume_drivers(&self) -> Result<Vec<(String, Result<VolumeDriver>)>> {
+        let on_host =
+            names(&self.dirs).map_err(|why| Error::system(why).context("look for plugins"))?;
+        let on_host = on_host.into_iter().map(async |name| {
             let Some(plugin) = self.scan(&name).await else {
                 // A plugin that has ended still has its volumes.
                 let known = self.active.lock().get(&name).cloned()?;
@@ -339,13 +364,13 @@ impl Plugins {
             Some((plugin.name, driver))
         });
         let (managed, on_host) = tokio::join!(join_all(managed), join_all(on_host));
-        managed.into_iter().chain(on_host).flatten().collect()
+        Ok(managed.into_iter().chain(on_host).flatten().collect())
     }
 }
 
 fn volume_driver(plugin: ActivePlugin) -> VolumeDriver {
     let files = match plugin.source {
-        Source::Host(_) => None,
+        Source::Host(..) => None,
         Source::Managed(managed) => Some(managed.files),
     };
     VolumeDriver {
@@ -369,6 +394,14 @@ fn not_implemented(name: &str, kind: Kind) -> Error {
 impl cnm::plugin::Plugins for Plugins {
     fn driver(&self, name: &str, scope: Scope) -> Arc<dyn Driver> {
         Arc::new(drivers::Remote::new(name, scope))
+    }
+
+    fn full_name(&self, name: &str) -> String {
+        Self::full_name(self, name)
+    }
+
+    fn changes(&self) -> watch::Receiver<()> {
+        Self::changes(self)
     }
 
     async fn network(&self, name: &str) -> Result<Arc<dyn NetworkPlugin>> {

@@ -8,8 +8,10 @@ use engine_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::client::{CallError, Client, DEFAULT_TIMEOUT, LIST_METHOD};
+use crate::client::{CallError, Client, DEFAULT_TIMEOUT};
 use crate::managed::Files;
+use crate::requester::unless_gone;
+use crate::share::LIST_METHOD;
 use crate::wire::Empty;
 
 /// Time limit of [`VolumeDriver::list`]. All plugins are asked at once, and nobody waits long for a list.
@@ -93,7 +95,9 @@ impl VolumeDriver {
     pub async fn unmount(&self, name: &str, user: &str) -> Result<()> {
         let request = json!({"Name": name, "ID": user});
         match self.client.call("VolumeDriver.Unmount", &request).await {
-            Err(error @ CallError::Unreachable { .. }) => Err(error.into()),
+            Err(error @ (CallError::Unreachable { .. } | CallError::Busy { .. })) => {
+                Err(error.into())
+            }
             Err(error) => {
                 tracing::warn!(plugin = self.client.plugin, name, %error, "failed to unmount volume");
                 Ok(())
@@ -126,57 +130,67 @@ impl VolumeDriver {
         } else {
             limit
         };
-        self.client
-            .call_until(Instant::now() + limit, method, request)
-            .await
+        unless_gone(
+            self.client
+                .call_until(Instant::now() + limit, method, request),
+        )
+        .await?
     }
 
-    /// The error `NotFound` if the plugin does not know the volume. Plugins report that like any failure, in words of their own,
-    /// so only a list without the name proves it.
-    pub async fn get(&self, name: &str) -> Result<PluginVolume> {
+    async fn ask(
+        &self,
+        method: &'static str,
+        request: &impl Serialize,
+    ) -> Result<Answer, CallError> {
+        unless_gone(self.client.call(method, request)).await?
+    }
+
+    /// Returns `None` if the plugin does not have the volume. Plugins report that like any failure, in words of their own, so
+    /// only a list without the name proves it.
+    pub async fn get(&self, name: &str) -> Result<Option<PluginVolume>> {
         let request = json!({"Name": name});
-        let answer = self.client.call("VolumeDriver.Get", &request).await;
-        let missing = format!(
-            "get {name}: no such volume in plugin {:?}",
-            self.client.plugin
-        );
-        let mut volume = match answer {
-            Ok(Answer { volume, .. }) => volume.ok_or_else(|| Error::not_found(missing))?,
+        let answer = match self.ask("VolumeDriver.Get", &request).await {
+            Ok(answer) => answer,
             Err(error) if error.is_refusal() => {
                 let plugin = &self.client.plugin;
                 let failed = format!("get {name}: plugin {plugin:?} may have this volume: {error}");
-                let listed: Result<Answer, CallError> = self.client.call(LIST_METHOD, &()).await;
+                let listed = self.ask(LIST_METHOD, &()).await;
                 let listed =
                     listed.map_err(|why| Error::system(format!("{failed}; its list: {why}")))?;
                 if listed.volumes.iter().any(|volume| volume.name == name) {
                     return Err(Error::system(failed));
                 }
-                return Err(Error::not_found(format!("{missing}: {error}")));
+                return Ok(None);
             }
             Err(error) => return Err(error.into()),
         };
+        let Some(mut volume) = answer.volume else {
+            return Ok(None);
+        };
         if volume.mountpoint.is_empty() {
-            let answer = self.client.call("VolumeDriver.Path", &request).await;
-            volume.mountpoint = answer.map_or_default(|a: Answer| a.mountpoint);
+            let answer = self.ask("VolumeDriver.Path", &request).await;
+            volume.mountpoint = answer.map_or_default(|answer| answer.mountpoint);
         }
-        Ok(volume)
+        Ok(Some(volume))
     }
 
     /// `local`, or `global` if all hosts with this driver see the same volumes.
-    pub async fn scope(&self) -> String {
-        let answer = self
+    pub async fn scope(&self) -> Result<&'static str> {
+        let answer = match self
             .ask_briefly("VolumeDriver.Capabilities", &(), LIST)
-            .await;
-        let scope = answer.map(|mut a: Answer| a.capabilities.remove("Scope"));
-        match scope
-            .ok()
-            .flatten()
-            .and_then(|s| s.as_str().map(str::to_lowercase))
+            .await
         {
-            Some(scope) if scope == "global" => scope,
+            Ok(answer) => answer,
             // Older plugins do not implement the call.
-            _ => "local".to_owned(),
+            Err(error) if error.is_refusal() => return Ok("local"),
+            Err(CallError::InvalidAnswer { .. }) => return Ok("local"),
+            Err(error) => return Err(error.into()),
+        };
+        let scope = answer.capabilities.get("Scope").and_then(Value::as_str);
+        if scope.is_some_and(|scope| scope.eq_ignore_ascii_case("global")) {
+            return Ok("global");
         }
+        Ok("local")
     }
 
     pub async fn list(&self) -> Result<Vec<PluginVolume>> {

@@ -1,10 +1,13 @@
 //! Volumes of plugins.
 
+use std::io::Write as _;
+use std::os::unix::net::UnixStream;
+
 use crate::common::container::{inspect, run};
 use crate::common::error_table::error_text;
 use crate::common::plugin::{FakeAnswer, Plugin, plugin_dir};
 use crate::common::{
-    Shell as _, TestLab, footprint, is_docker, skip_on_docker, skip_part_on_docker,
+    Shell as _, TestLab, footprint, is_docker, skip_on_docker, skip_part_on_docker, wait_until,
 };
 use serde_json::json;
 
@@ -155,5 +158,89 @@ fn a_plugins_error_does_not_mean_that_it_lacks_a_volume() {
 
     plugin.answer_normally();
     assert_eq!(h1.ok(read), "rows");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn requests_that_wait_for_a_hanging_plugin_hold_up_nobody_and_end_with_their_clients() {
+    if skip_on_docker("dockerd's requests go on waiting") {
+        return;
+    }
+    let sockets = tempfile::tempdir().unwrap();
+    let dir = plugin_dir(&sockets);
+    let lab = TestLab::with_flags(&[1], &[&format!("--plugin-dir={}", dir.display())]);
+    let [h1] = lab.hosts();
+    let plugin = Plugin::start(&h1, &dir, "plug");
+    plugin.fake("VolumeDriver.Create", FakeAnswer::Hang);
+    let socket = h1.socket();
+    // Each request has created an anonymous volume when it comes to the plugin's.
+    let anonymous = json!({"Type": "volume", "Target": "/own"});
+    let shared = json!({"Type": "volume", "Target": "/cache", "Source": "cache", "VolumeOptions": {"DriverConfig": {"Name": plugin.name}}});
+    let create = |mounts| {
+        let body = json!({"Image": "busybox", "HostConfig": {"Mounts": mounts}}).to_string();
+        let head =
+            "POST /containers/create HTTP/1.1\r\nHost: engine\r\nContent-Type: application/json";
+        let mut client = UnixStream::connect(&socket).unwrap();
+        write!(
+            client,
+            "{head}\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        )
+        .unwrap();
+        client
+    };
+    let mut clients = vec![create(json!([shared]))];
+    plugin.wait_for("VolumeDriver.Create", |_| true);
+    clients.extend((0..10).map(|_| create(json!([anonymous, shared]))));
+    clients.extend((0..550).map(|_| create(json!([shared]))));
+    let count = |folder: &str| {
+        std::fs::read_dir(h1.dir().join("data").join(folder)).map_or(0, Iterator::count)
+    };
+    wait_until(25, "all requests wait", || {
+        count("containers") == clients.len()
+    });
+    h1.ok("timeout 20 docker run --rm --network none -v own:/data busybox true");
+
+    drop(clients);
+    wait_until(20, "only the call that was sent waits", || {
+        count("containers") <= 1
+    });
+    drop(plugin);
+    wait_until(20, "no request waits", || count("containers") == 0);
+    assert_eq!(h1.ok("docker volume ls -q"), "own");
+    h1.ok("docker volume rm own");
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn volumes_that_cannot_be_listed_are_not_missing() {
+    if skip_on_docker("the test changes Pontoon's folders") {
+        return;
+    }
+    let sockets = tempfile::tempdir().unwrap();
+    let dir = plugin_dir(&sockets);
+    let lab = TestLab::with_flags(&[1], &[&format!("--plugin-dir={}", dir.display())]);
+    let [h1] = lab.hosts();
+    let plugin = Plugin::start(&h1, &dir, "plug");
+    let driver = plugin.name.clone();
+    h1.ok("docker volume create fine && docker volume create --label a=b damaged");
+    h1.ok(&format!("docker volume create -d {driver} remote"));
+    std::fs::write(h1.dir().join("data/volumes/damaged/labels.json"), "{").unwrap();
+    drop(plugin);
+
+    let api =
+        |path: &str| format!("curl -s --unix-socket ${{DOCKER_HOST#unix://}} http://engine{path}");
+    let listed = h1.json(&api("/volumes"));
+    assert_eq!(listed["Volumes"].as_array().unwrap().len(), 1, "{listed}");
+    let warnings = listed["Warnings"].to_string();
+    assert!(
+        warnings.contains("volume damaged") && warnings.contains(&driver),
+        "{warnings}"
+    );
+    assert_eq!(
+        h1.ok(&api("/volumes/remote -o /dev/null -w '%{http_code}'")),
+        "503"
+    );
+    h1.ok("docker volume rm --force fine damaged remote");
     lab.assert_clean();
 }

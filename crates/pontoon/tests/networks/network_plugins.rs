@@ -658,3 +658,66 @@ fn an_ipam_plugin_is_not_asked_for_the_ipv6_gateway_of_a_lan() {
     assert!(!methods.iter().any(is_about_an_address), "{methods:?}");
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_restarted_ipam_plugin_learns_the_addresses_in_use_and_none_is_released() {
+    if skip_on_docker("dockerd tells a restarted plugin nothing") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (lab, h1) = lab_with_plugins(&dir);
+    let plugin = Plugin::start(&h1, &plugin_dir(&dir), "ref");
+    let name = plugin.name.clone();
+    for (network, subnet) in [("front", "10.78.3.0/24"), ("back", "10.78.4.0/24")] {
+        h1.ok(&format!(
+            "docker network create --ipam-driver {name} --subnet {subnet} {network}"
+        ));
+    }
+    run(&h1, "c1", "--network front");
+    let used = address(&h1, "c1", "front");
+    drop(plugin);
+
+    // The new process begins with the same address again.
+    let plugin = Plugin::start(&h1, &plugin_dir(&dir), "ref");
+    run(&h1, "c2", "--network front");
+    assert_ne!(address(&h1, "c2", "front"), used);
+    assert!(can_ping(&h1, "c2", "c1"));
+    let calls = plugin.calls();
+    assert_eq!(bodies(&calls, "IpamDriver.RequestPool").len(), 2);
+    let requests = bodies(&calls, "IpamDriver.RequestAddress");
+    let wanted = Vec::from_iter(
+        requests
+            .iter()
+            .map(|body| body["Address"].as_str().unwrap()),
+    );
+    let mut replayed = wanted[..3].to_vec();
+    replayed.sort();
+    assert_eq!(
+        replayed,
+        [&used, "10.78.3.254", "10.78.4.254"],
+        "{wanted:?}"
+    );
+
+    let taken = json!({"Address": format!("{used}/24")});
+    plugin.fake("IpamDriver.RequestAddress", FakeAnswer::Json(taken));
+    let refused = h1.sh("docker run --rm --network front busybox true");
+    assert!(
+        refused
+            .stderr
+            .contains(&format!("ipam driver {name} keeps giving")),
+        "{refused:?}"
+    );
+    let refused = h1.sh(&format!(
+        "docker run --rm --network front --ip {used} busybox true"
+    ));
+    assert_ne!(refused.status, 0);
+    let calls = [calls, plugin.calls()].concat();
+    assert!(
+        bodies(&calls, "IpamDriver.ReleaseAddress").is_empty(),
+        "{calls:?}"
+    );
+    plugin.answer_normally();
+    h1.ok("docker rm -f c1 c2 && docker network rm front back");
+    drop(plugin);
+    lab.assert_clean();
+}

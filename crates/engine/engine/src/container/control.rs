@@ -184,7 +184,9 @@ impl Engine {
             stopped?;
             self.inner.event(&container, "stop", &[]);
         }
-        match self.start_container(&container.id).await {
+        // The container must not stay stopped because the client has gone.
+        let start = boxed::future(self.start_container(&container.id));
+        match plugin_client::requester::ignore(start).await {
             Err(error) if error.kind == ErrorKind::NotModified => {}
             other => other?,
         }

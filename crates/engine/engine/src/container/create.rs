@@ -188,7 +188,6 @@ impl Engine {
         // Their container may have been removed with its volumes before they were reserved.
         let donors = self.volumes_from(&record);
         let (inner, dir) = (self.inner.clone(), self.inner.data_dir(id));
-        let user = id.to_owned();
         let record = blocking(move || {
             donors?;
             mount_points::check_new_binds(&record.host_config, &inner.volumes.used, |source| {
@@ -197,9 +196,8 @@ impl Engine {
                     other.with(|old| old.precedes(&record) && old.has_run_with_folder(source))
                 })
             })?;
-            record.mounts = inner
-                .volumes
-                .resolve(&user, &inner.images, &record, &inherited)?;
+            let (mounts, wanted) = inner.volumes.resolve(&inner.images, &record, &inherited)?;
+            record.mounts = mounts;
             if writable_submounts {
                 mount_points::keep_submounts_writable(&mut record.mounts);
             }
@@ -213,18 +211,20 @@ impl Engine {
             for folder in [dir.join("upper"), dir] {
                 disk::sync_parent(&folder).doing(format!("create {}", folder.display()))?;
             }
-            Ok(record)
+            Ok((record, wanted))
         });
-        let record = match record.await {
-            Ok(record) => record,
+        let (mut record, wanted) = match record.await {
+            Ok(resolved) => resolved,
             Err(error) => {
                 volumes.release(id).await;
                 return Err(error);
             }
         };
 
+        let created = volumes.create_wanted(id, wanted, &mut record.mounts).await;
         let mounts = record.mounts.clone();
         let stored = async {
+            created?;
             self.inner.fill_volumes(id, &record).await?;
             let write = Write::container(id, &record)?;
             self.inner.store.write(vec![write]).await?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use engine_types::id::is_hex;
@@ -10,7 +11,7 @@ use engine_types::{Error, Result};
 use parking_lot::Mutex;
 use plugin_client::{Files, Kind, Managed, Plugins, State};
 use retry::Backoff;
-use tokio::sync::oneshot;
+use tokio::sync::{MutexGuard, oneshot};
 use tokio::task::JoinHandle;
 
 use super::process::{self, Process, clean_up};
@@ -38,8 +39,9 @@ pub struct PluginHost {
 pub(crate) struct Installed {
     pub folder: PluginFolder,
     record: Mutex<PluginRecord>,
+    is_removed: AtomicBool,
     /// Held during each change of the plugin.
-    pub lifecycle: tokio::sync::Mutex<Option<Supervisor>>,
+    lifecycle: tokio::sync::Mutex<Option<Supervisor>>,
 }
 
 /// The task that keeps an enabled plugin running.
@@ -53,12 +55,29 @@ impl Installed {
         self.record.lock().clone()
     }
 
+    /// Waits for other changes of the plugin. Fails if one of them has removed it.
+    pub async fn lock(&self) -> Result<MutexGuard<'_, Option<Supervisor>>> {
+        let supervisor = self.lifecycle.lock().await;
+        self.check_present()?;
+        Ok(supervisor)
+    }
+
+    fn check_present(&self) -> Result<()> {
+        if self.is_removed.load(Ordering::SeqCst) {
+            let name = self.record().plugin.name;
+            return Err(Error::not_found(format!("plugin {name:?} not found")));
+        }
+        Ok(())
+    }
+
     /// Replaces the record in memory, once it is on the disk.
     pub fn replace(&self, record: PluginRecord) {
         *self.record.lock() = record;
     }
 
+    /// Refuses to store a plugin that has been removed.
     pub async fn save(&self, record: PluginRecord) -> Result<()> {
+        self.check_present()?;
         let folder = self.folder.clone();
         let saved = blocking(move || folder.save(&record).map(|()| record));
         self.replace(saved.await?);
@@ -95,6 +114,7 @@ impl PluginHost {
         let installed = Arc::new(Installed {
             folder: PluginFolder::new(&self.runtimes.config.load().data_root, &id),
             record: Mutex::new(record),
+            is_removed: AtomicBool::new(false),
             lifecycle: tokio::sync::Mutex::default(),
         });
         self.all.lock().insert(id, installed.clone());
@@ -102,7 +122,9 @@ impl PluginHost {
     }
 
     pub(crate) fn forget(&self, id: &str) {
-        self.all.lock().remove(id);
+        if let Some(installed) = self.all.lock().remove(id) {
+            installed.is_removed.store(true, Ordering::SeqCst);
+        }
         self.clients.set_managed(id, None);
     }
 

@@ -12,13 +12,14 @@ use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use disk::Survives::PowerCut;
+use engine_types::id::is_id;
 use engine_types::plugin::Plugin;
 use engine_types::{Error, Result, null_default};
 use rustix::mount::{MountPropagationFlags, UnmountFlags};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Doing;
-use crate::files::directory::{ids_in, remove_dir};
+use crate::files::directory::remove_dir;
 
 const RECORD: &str = "config.json";
 const ROOTFS: &str = "rootfs";
@@ -56,7 +57,11 @@ impl PluginFolder {
     /// Reads all plugins, after it has finished the upgrades that a crash has interrupted.
     pub fn load_all(data_root: &Path) -> Result<Vec<PluginRecord>> {
         let mut records = Vec::new();
-        for id in ids_in(&data_root.join("plugins")) {
+        let entries = disk::entries(&data_root.join("plugins")).doing("list the plugins")?;
+        let names = entries
+            .iter()
+            .flat_map(|entry| entry.file_name().into_string());
+        for id in names.filter(|name| is_id(name)) {
             let folder = Self::new(data_root, &id);
             folder.finish_upgrade()?;
             let path = folder.0.join(RECORD);
@@ -116,7 +121,7 @@ impl PluginFolder {
         let next = self.0.join(NEXT);
         let what = format!("finish the upgrade of {}", self.0.display());
         for part in [ROOTFS, BLOBS, RECORD] {
-            if !next.join(part).exists() {
+            if !disk::exists(&next.join(part)).doing(&what)? {
                 continue;
             }
             if part != RECORD {

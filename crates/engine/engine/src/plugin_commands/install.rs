@@ -94,12 +94,12 @@ impl Engine {
         let engine = self.clone();
         let lines = progress(async move |send| {
             let (temporary, mut record) = engine.download(&remote, &send).await?;
-            let _lock = installed.lifecycle.lock().await;
+            let _lock = installed.lock().await?;
             let PluginRecord {
                 plugin: old,
                 config,
                 ..
-            } = engine.current(&installed)?;
+            } = installed.record();
             engine.check_upgrade(&old).await?;
             let original = match std::fs::read(installed.folder.blob(&config)) {
                 // A plugin may have come from Docker without its blobs. Then all its paths count as the user's.

@@ -54,8 +54,8 @@ impl Engine {
     pub async fn plugin_enable(&self, name: &str, timeout: u32) -> Result<()> {
         let host = &self.inner.plugins;
         let installed = host.find(name)?;
-        let mut supervisor = installed.lifecycle.lock().await;
-        let mut record = self.current(&installed)?;
+        let mut supervisor = installed.lock().await?;
+        let mut record = installed.record();
         let name = record.plugin.name.clone();
         if record.plugin.enabled {
             return Err(Error::conflict(format!(
@@ -73,8 +73,8 @@ impl Engine {
 
     pub async fn plugin_disable(&self, name: &str, force: bool) -> Result<()> {
         let installed = self.inner.plugins.find(name)?;
-        let mut supervisor = installed.lifecycle.lock().await;
-        let plugin = self.current(&installed)?.plugin;
+        let mut supervisor = installed.lock().await?;
+        let plugin = installed.record().plugin;
         if !plugin.enabled {
             let name = plugin.name;
             return Err(Error::conflict(format!(
@@ -105,8 +105,8 @@ impl Engine {
     /// Applies all assignments or none.
     pub async fn plugin_set(&self, name: &str, assignments: &[String]) -> Result<()> {
         let installed = self.inner.plugins.find(name)?;
-        let _lock = installed.lifecycle.lock().await;
-        let mut record = self.current(&installed)?;
+        let _lock = installed.lock().await?;
+        let mut record = installed.record();
         if record.plugin.enabled {
             return Err(Error::conflict(
                 "cannot set on an active plugin, disable plugin before setting",
@@ -120,8 +120,8 @@ impl Engine {
 
     pub async fn plugin_remove(&self, name: &str, force: bool) -> Result<()> {
         let installed = self.inner.plugins.find(name)?;
-        let mut supervisor = installed.lifecycle.lock().await;
-        let plugin = self.current(&installed)?.plugin;
+        let mut supervisor = installed.lock().await?;
+        let plugin = installed.record().plugin;
         if !force {
             self.check_unused(&plugin).await?;
         }
@@ -142,20 +142,10 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns the record of a plugin whose lock the caller has just got, unless it was removed meanwhile.
-    pub(super) fn current(
-        &self,
-        installed: &Installed,
-    ) -> Result<crate::plugin::store::PluginRecord> {
-        let record = installed.record();
-        self.inner.plugins.find(&record.plugin.id)?;
-        Ok(record)
-    }
-
     /// The plugin's volumes that this host has a record of.
     pub(super) async fn volumes_of(&self, plugin: &Plugin) -> Result<Vec<String>> {
         let volumes = self.inner.volumes.clone();
-        let mut drivers = blocking(move || volumes.drivers()).await?;
+        let mut drivers = blocking(move || volumes.recorded_plugins()).await?;
         drivers.retain(|_, driver| self.inner.volumes.full_name(driver) == plugin.name);
         Ok(drivers.into_keys().collect())
     }

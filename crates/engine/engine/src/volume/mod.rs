@@ -3,7 +3,9 @@
 pub(crate) mod bind_disks;
 pub(crate) mod device;
 pub(crate) mod dockers_paths;
+mod drivers;
 pub(crate) mod fill;
+mod last_lists;
 pub(crate) mod mount_points;
 pub(crate) mod mount_request;
 mod mounting;

@@ -1,6 +1,8 @@
 //! Turns `-v`, `--mount`, `--tmpfs` and an image's volumes into the mounts of a container.
 
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use engine_types::container::{HostConfig, Mount, MountPoint};
 use engine_types::volume::CreateRequest;
@@ -14,8 +16,11 @@ use crate::volume::dockers_paths::redirect;
 use crate::volume::mount_request::{
     Options, bind_mount, bind_source, destination, image_mount, subpath, tmpfs, tmpfs_mount,
 };
-use crate::volume::store::{LOCAL, Volumes};
+use crate::volume::store::{LOCAL, Volumes, check};
 use crate::volume::used::{UsedStorage, check_used_folder};
+
+/// The volumes that a new container needs, each with the destination of its mount.
+pub(crate) type WantedVolumes = Vec<(String, CreateRequest)>;
 
 impl Volumes {
     /// Corrects the stored paths of local volumes: the data root may have been moved.
@@ -27,16 +32,16 @@ impl Volumes {
         }
     }
 
-    /// Resolves and checks all mounts of a container, and creates and reserves its volumes. `inherited` are those of `--volumes-from`.
-    /// The record has only a task's secrets so far.
+    /// Resolves and checks all mounts of a container. `inherited` are those of `--volumes-from`. The record has only a task's
+    /// secrets so far. The mounts of volumes are complete after [`Self::create_wanted`].
     pub fn resolve(
         &self,
-        user: &str,
         images: &Images,
         record: &Record,
         inherited: &[ContainerMount],
-    ) -> Result<Vec<ContainerMount>> {
+    ) -> Result<(Vec<ContainerMount>, WantedVolumes)> {
         let host = &record.host_config;
+        let mut wanted = WantedVolumes::new();
         let mut mounts: Vec<ContainerMount> = inherited.to_vec();
         let mut add = |mut mounted: ContainerMount, replace: bool| -> Result<()> {
             self.set_propagation(&mut mounted)?;
@@ -52,10 +57,10 @@ impl Volumes {
             Ok(())
         };
         for bind in host.binds.iter().flatten() {
-            add(self.bind(user, bind, &host.volume_driver)?, true)?;
+            add(self.bind(&mut wanted, bind, &host.volume_driver)?, true)?;
         }
         for mount in host.mounts.iter().flatten() {
-            add(self.resolve_one(user, images, mount)?, true)?;
+            add(self.resolve_one(&mut wanted, images, mount)?, true)?;
         }
         for (target, options) in host.tmpfs.iter().flatten() {
             let options = options.split(',').filter(|o| !o.is_empty());
@@ -71,11 +76,48 @@ impl Volumes {
                     driver: host.volume_driver.clone(),
                     ..CreateRequest::default()
                 };
-                mounts.push(self.volume(user, request, &target, true, "")?);
+                mounts.push(volume(&mut wanted, request, &target, true, "")?);
             }
         }
         mark_bind_folders(&mut mounts, host, |_| true);
-        Ok(mounts)
+        Ok((mounts, wanted))
+    }
+
+    /// Creates the volumes and reserves them for the container `user`. After an error, the mounts name those that exist.
+    pub async fn create_wanted(
+        self: &Arc<Self>,
+        user: &str,
+        wanted: WantedVolumes,
+        mounts: &mut [ContainerMount],
+    ) -> Result<()> {
+        let is_volume = |mounted: &&mut ContainerMount| mounted.point.r#type == "volume";
+        let by_target = mounts
+            .iter_mut()
+            .filter(is_volume)
+            .map(|mounted| (mounted.point.destination.clone(), mounted));
+        let mut by_target = BTreeMap::from_iter(by_target);
+        for (target, request) in wanted {
+            let Some(mounted) = by_target.remove(&target) else {
+                continue;
+            };
+            let is_anonymous = request.name.is_empty();
+            let created = self.create(request, Some(user)).await;
+            let (name, driver) = created.map_err(|mut error| {
+                // Clients take a missing plugin for a missing image, and pull that.
+                if error.kind == ErrorKind::NotFound {
+                    error.kind = ErrorKind::InvalidParameter;
+                }
+                error
+            })?;
+            // A plugin says where its volume is when it mounts it.
+            if driver == LOCAL {
+                mounted.point.source = self.data(&name).to_string_lossy().into_owned();
+            }
+            mounted.point.name = name;
+            mounted.point.driver = driver;
+            mounted.anonymous = is_anonymous;
+        }
+        Ok(())
     }
 
     /// Sets the default propagation. Binds that contain the daemon's data folder, or are inside it, must follow unmounts on the
@@ -101,7 +143,7 @@ impl Volumes {
     }
 
     /// Parses `-v source:target[:options]`. `driver`: that of `--volume-driver`.
-    fn bind(&self, user: &str, text: &str, driver: &str) -> Result<ContainerMount> {
+    fn bind(&self, wanted: &mut WantedVolumes, text: &str, driver: &str) -> Result<ContainerMount> {
         let invalid = || Error::invalid(format!("invalid volume specification: '{text}'"));
         let parts: Vec<&str> = text.split(':').collect();
         let (source, target, mode) = match parts.as_slice() {
@@ -131,7 +173,7 @@ impl Volumes {
                 driver: driver.to_owned(),
                 ..CreateRequest::default()
             };
-            let mut mounted = self.volume(user, request, &target, options.rw, mode)?;
+            let mut mounted = volume(wanted, request, &target, options.rw, mode)?;
             mounted.copy_up &= options.copy;
             return Ok(mounted);
         }
@@ -158,7 +200,12 @@ impl Volumes {
     }
 
     /// Resolves a `--mount type=…`.
-    fn resolve_one(&self, user: &str, images: &Images, mount: &Mount) -> Result<ContainerMount> {
+    fn resolve_one(
+        &self,
+        wanted: &mut WantedVolumes,
+        images: &Images,
+        mount: &Mount,
+    ) -> Result<ContainerMount> {
         let invalid = |text: String| {
             Error::invalid(format!(
                 "invalid mount config for type {:?}: {text}",
@@ -172,7 +219,7 @@ impl Volumes {
                 mount.source = redirect(&bind_source(&mount.source), self.data_root())?;
                 bind_mount(&mount, target, &invalid)
             }
-            "volume" => self.volume_mount(user, mount, &target, &invalid),
+            "volume" => Self::volume_mount(wanted, mount, &target, &invalid),
             "image" => image_mount(images, mount, target, &invalid),
             "tmpfs" => tmpfs_mount(mount, target, &invalid),
             "cluster" => Err(Error::not_implemented(
@@ -183,8 +230,7 @@ impl Volumes {
     }
 
     fn volume_mount(
-        &self,
-        user: &str,
+        wanted: &mut WantedVolumes,
         mount: &Mount,
         target: &str,
         invalid: &impl Fn(String) -> Error,
@@ -206,48 +252,36 @@ impl Volumes {
             labels: options.labels,
             ..CreateRequest::default()
         };
-        let mut mounted = self.volume(user, request, target, !mount.read_only, "z")?;
+        let mut mounted = volume(wanted, request, target, !mount.read_only, "z")?;
         mounted.copy_up &= !options.no_copy;
         mounted.subpath = subpath;
         Ok(mounted)
     }
+}
 
-    fn volume(
-        &self,
-        user: &str,
-        request: CreateRequest,
-        target: &str,
-        rw: bool,
-        mode: &str,
-    ) -> Result<ContainerMount> {
-        let anonymous = request.name.is_empty();
-        let (name, driver) = self.create(request, Some(user)).map_err(|mut error| {
-            // Clients take a missing plugin for a missing image, and pull that.
-            if error.kind == ErrorKind::NotFound {
-                error.kind = ErrorKind::InvalidParameter;
-            }
-            error
-        })?;
-        Ok(ContainerMount {
-            point: MountPoint {
-                r#type: "volume".to_owned(),
-                // A plugin says where its volume is when it mounts it.
-                source: match driver == LOCAL {
-                    true => self.data(&name).to_string_lossy().into_owned(),
-                    false => String::new(),
-                },
-                name,
-                destination: target.to_owned(),
-                driver,
-                mode: mode.to_owned(),
-                rw,
-                ..MountPoint::default()
-            },
-            anonymous,
-            copy_up: true,
-            ..ContainerMount::default()
-        })
+/// Returns the mount of a volume that is created later.
+fn volume(
+    wanted: &mut WantedVolumes,
+    request: CreateRequest,
+    target: &str,
+    rw: bool,
+    mode: &str,
+) -> Result<ContainerMount> {
+    if !request.name.is_empty() {
+        check(&request.name)?;
     }
+    wanted.push((target.to_owned(), request));
+    Ok(ContainerMount {
+        point: MountPoint {
+            r#type: "volume".to_owned(),
+            destination: target.to_owned(),
+            mode: mode.to_owned(),
+            rw,
+            ..MountPoint::default()
+        },
+        copy_up: true,
+        ..ContainerMount::default()
+    })
 }
 
 /// Marks the binds of `-v`, and of `--mount` with `CreateMountpoint`, whose source is a folder. No folder may take the place of a
@@ -383,11 +417,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let plugins = std::sync::Arc::new(plugin_client::Plugins::new(Vec::new()));
         let volumes = Volumes::new(dir.path(), crate::events::Events::new(), plugins);
-        // Unknown volumes are looked for in plugins.
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        let _runtime = runtime.enter();
         let check = |text: &str, expected: Option<(&str, &str, bool)>| {
-            let got = volumes.bind("c", text, "").ok();
+            let got = volumes.bind(&mut Vec::new(), text, "").ok();
             let got = got.as_ref().map(|m| {
                 (
                     m.point.r#type.as_str(),
@@ -409,8 +440,7 @@ mod tests {
         check("/tmp:ro", None);
         check("/tmp:/t:ro,rw", None);
         check("data:/t:shared", None);
-        assert!(dir.path().join("volumes/data/_data").is_dir());
-        let text = |text: &str| volumes.bind("c", text, "").unwrap_err().message;
+        let text = |text: &str| volumes.bind(&mut Vec::new(), text, "").unwrap_err().message;
         assert_eq!(
             text("/nope/nope:relative"),
             "invalid volume specification: '/nope/nope:relative': invalid mount config for type \"bind\": invalid mount \
@@ -425,7 +455,7 @@ mod tests {
         assert_eq!(text("/tmp:/t:bogus"), "invalid mode: bogus");
         assert_eq!(text("a:b:c:d"), "invalid volume specification: 'a:b:c:d'");
         let propagation = |text: &str| {
-            let mut mounted = volumes.bind("c", text, "").unwrap();
+            let mut mounted = volumes.bind(&mut Vec::new(), text, "").unwrap();
             let settled = volumes.set_propagation(&mut mounted);
             settled.map(|()| mounted.point.propagation)
         };

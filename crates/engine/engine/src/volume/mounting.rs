@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use engine_types::{Error, Result};
 use plugin_client::VolumeDriver;
+use plugin_client::requester::unless_gone;
 use retry::Backoff;
 
 use super::device;
 use super::path_locks::PathLock;
-use super::store::{LOCAL, Volumes};
+use super::store::{LOCAL, Users, Volumes};
 use crate::error::Doing;
 use crate::model::mount::ContainerMount;
 
@@ -38,6 +39,10 @@ impl Volumes {
             .flatten()
             .map(|(id, _)| id.clone())
             .collect()
+    }
+
+    pub fn all_users(&self) -> Users {
+        self.users.lock().clone()
     }
 
     /// Mounts a container's volumes, and checks that the servers of its binds answer. Volumes of plugins get their sources. Call
@@ -130,7 +135,7 @@ impl Volumes {
 
     /// Returns the volume's path on the host. A managed plugin may name only its own files.
     async fn mount_in_plugin(&self, user: &str, name: &str, driver: &str) -> Result<PathBuf> {
-        let plugin = self.plugins.volume_driver(driver).await?;
+        let plugin = unless_gone(self.plugins.volume_driver(driver)).await??;
         self.send_owed_unmounts(&plugin, name).await?;
         let answer = plugin.mount(name, user).await?;
         self.users

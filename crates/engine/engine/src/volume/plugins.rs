@@ -1,62 +1,72 @@
 //! Volumes of plugins. The plugin has the data; the engine keeps only labels, options and the plugin's name.
-//!
-//! These functions wait for plugins, so they are for threads that may block.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use engine_types::volume::Volume;
 use engine_types::{Error, ErrorKind, Result, Time};
 use futures_util::future::join_all;
+use plugin_client::requester::unless_gone;
 use plugin_client::{PluginVolume, VolumeDriver};
 
-use super::store::{LOCAL, Volumes};
-use crate::error::wait;
+use super::device::DeviceOptions;
+use super::store::{Labels, Listing, NameLock, Volumes};
 
 impl Volumes {
-    pub(super) fn plugin(&self, name: &str) -> Result<VolumeDriver> {
-        wait(self.plugins.volume_driver(name))
-            .map_err(|error| error.context(format!("error looking up volume plugin {name}")))
+    async fn plugin(&self, name: &str) -> Result<VolumeDriver> {
+        let found = self.plugins.volume_driver(name).await;
+        found.map_err(|error| error.context(format!("error looking up volume plugin {name}")))
     }
 
     /// Creates a volume in its plugin, unless it is there already. Returns whether it is new.
-    pub(super) fn create_in_plugin(
-        &self,
-        name: &str,
+    pub(super) async fn create_in_plugin(
+        self: &Arc<Self>,
+        lock: &NameLock,
         driver: &str,
-        options: &BTreeMap<String, String>,
+        options: &DeviceOptions,
     ) -> Result<bool> {
-        let plugin = self.plugin(driver)?;
-        match wait(plugin.get(name)) {
-            Err(error) if error.kind == ErrorKind::NotFound => {
-                self.used.allow_creation(name, !options.is_empty())?;
-                wait(plugin.create(name, options)).map(|()| true)
-            }
-            found => found.map(|_| false),
+        let plugin = unless_gone(self.plugin(driver)).await??;
+        if plugin.get(lock.name()).await?.is_some() {
+            return Ok(false);
         }
+        let held = lock.clone();
+        let mut options = options.clone();
+        let options = self.on_disk(move |volumes| {
+            // A plugin that has forgotten a volume gets the options that it was created with.
+            if options.is_empty() {
+                options = volumes.device(held.name())?.unwrap_or_default();
+            }
+            volumes
+                .used
+                .allow_creation(held.name(), !options.is_empty())?;
+            Ok(options)
+        });
+        plugin.create(lock.name(), &options.await?).await?;
+        Ok(true)
     }
 
-    pub(super) fn remove_from_plugin(&self, name: &str, driver: &str) -> Result<()> {
-        let plugin = self.plugin(driver)?;
-        wait(self.send_owed_unmounts(&plugin, name))?;
-        wait(plugin.remove(name))
+    pub(super) async fn remove_from_plugin(&self, name: &str, driver: &str) -> Result<()> {
+        let plugin = self.plugin(driver).await?;
+        self.send_owed_unmounts(&plugin, name).await?;
+        plugin.remove(name).await
     }
 
     /// Finds the plugin that knows a volume of this name. For one that does not answer, its last list counts. If that lacks
     /// the name, the search fails, because another host may have created the volume since.
-    pub(super) fn find_plugin(&self, name: &str) -> Result<Option<String>> {
-        let all = wait(self.plugins.volume_drivers()).into_iter();
+    pub(super) async fn find_plugin(self: &Arc<Self>, name: &str) -> Result<Option<String>> {
+        let all = self.plugins.volume_drivers().await?.into_iter();
         let asked = all.map(async |(plugin, driver)| {
             let answer = async { driver?.knows(name).await };
             (plugin, answer.await)
         });
         let mut lacking = Vec::new();
         let mut doubt = None;
-        let mut answers = wait(join_all(asked));
+        let mut answers = join_all(asked).await;
         // A host's plugin that has yet to start after a boot is known only by the volumes that were used here.
-        for (volume, plugin) in self.drivers()? {
+        for (volume, plugin) in self.on_disk(Self::recorded_plugins).await? {
             let plugin = self.full_name(&plugin);
             let is_managed = plugin.contains(':');
-            if plugin != LOCAL && !is_managed && answers.iter().all(|(asked, _)| *asked != plugin) {
+            if !is_managed && answers.iter().all(|(asked, _)| *asked != plugin) {
                 let text = format!(
                     "it is not running (if it is uninstalled, forget its volume with: docker volume rm --force {volume})"
                 );
@@ -75,82 +85,118 @@ impl Volumes {
                 }
             }
         }
-        for (plugin, names) in self.listed.lock().iter() {
-            if !lacking.contains(plugin) && names.contains(name) {
-                return Ok(Some(plugin.clone()));
-            }
+        let mut listing = self.listed.lock().plugins_with(name).into_iter();
+        if let Some(plugin) = listing.find(|plugin| !lacking.contains(plugin)) {
+            return Ok(Some(plugin));
         }
         doubt.map_or(Ok(None), Err)
     }
 
-    /// Returns the driver that has a volume, be it known to this host or only to a plugin.
-    pub(super) fn find_driver(&self, name: &str) -> Result<Option<String>> {
-        match self.driver(name)? {
-            Some(driver) => Ok(Some(driver)),
-            None => self.find_plugin(name),
-        }
-    }
-
     /// Takes a volume off the plugins' last lists.
     pub(crate) fn forget_listed(&self, name: &str) {
-        for names in self.listed.lock().values_mut() {
-            names.remove(name);
-        }
+        self.listed.lock().forget_volume(name);
     }
 
     /// Forgets the last list of a plugin that was removed.
     pub fn forget_plugin(&self, plugin: &str) {
-        self.listed.lock().remove(plugin);
+        self.listed.lock().forget_plugin(plugin);
     }
 
-    pub(super) fn get_from_plugin(&self, name: &str, driver: &str) -> Result<Volume> {
-        let plugin = self.plugin(driver)?;
-        let volume = wait(plugin.get(name))?;
-
-        let scope = wait(plugin.scope());
-        self.describe(driver, volume, scope)
+    pub(super) async fn get_from_plugin(
+        self: &Arc<Self>,
+        name: &str,
+        driver: &str,
+    ) -> Result<Option<Volume>> {
+        let plugin = match unless_gone(self.plugin(driver)).await? {
+            // A plugin of the host that does not run has no socket, and still has its volumes.
+            Err(error) if error.kind == ErrorKind::NotFound => {
+                return Err(Error::unavailable(format!(
+                    "get {name}: {error} (if it is uninstalled, forget its volume with: docker volume rm --force {name})"
+                )));
+            }
+            plugin => plugin?,
+        };
+        let Some(volume) = plugin.get(name).await? else {
+            return Ok(None);
+        };
+        let scope = plugin.scope().await?;
+        let name = volume.name.clone();
+        let recorded = self.on_disk(move |volumes| volumes.labels_and_options(&name));
+        Ok(Some(describe(driver, volume, scope, recorded.await?)))
     }
 
     /// The volumes of all plugins, and a warning for each plugin that does not answer.
-    pub(super) fn all_of_plugins(&self) -> (Vec<Volume>, Vec<String>) {
-        let drivers = wait(self.plugins.volume_drivers()).into_iter();
-        let lists = drivers.map(async |(name, driver)| {
+    pub(super) async fn all_of_plugins(self: &Arc<Self>) -> Result<Listing> {
+        let mut all = Listing::default();
+        let asked = self.listed.lock().now();
+        let drivers = self.plugins.volume_drivers().await.unwrap_or_else(|error| {
+            all.warnings
+                .push(format!("cannot list the volumes of plugins: {error}"));
+            Vec::new()
+        });
+        let lists = drivers.into_iter().map(async |(name, driver)| {
             let listed = async {
                 let driver = driver?;
-                Ok::<_, Error>((driver.list().await?, driver.scope().await))
+                Ok::<_, Error>((driver.list().await?, driver.scope().await?))
             };
             (name, listed.await)
         });
-        let mut all = Vec::new();
-        let mut warnings = Vec::new();
-        for (name, listed) in wait(join_all(lists)) {
-            match listed {
-                Ok((volumes, scope)) => {
-                    let names = volumes.iter().map(|volume| volume.name.clone());
-                    self.listed.lock().insert(name.clone(), names.collect());
-                    let volumes = volumes.into_iter();
-                    all.extend(volumes.filter_map(|v| self.describe(&name, v, scope.clone()).ok()));
-                }
-                Err(error) => {
-                    tracing::warn!(plugin = name, %error, "failed to list the volumes of a plugin");
-                    warnings.push(format!("cannot list the volumes of plugin {name}: {error}"));
+        let lists = join_all(lists).await;
+        self.on_disk(move |volumes| {
+            let mut unasked = BTreeSet::from_iter(
+                volumes
+                    .recorded_plugins()?
+                    .into_values()
+                    .map(|plugin| volumes.full_name(&plugin)),
+            );
+            let folders = BTreeSet::from_iter(volumes.folders()?);
+            for (plugin, listed) in lists {
+                unasked.remove(&plugin);
+                let (listed, scope) = match listed {
+                    Ok(listed) => listed,
+                    Err(error) => {
+                        tracing::warn!(plugin, %error, "failed to list the volumes of a plugin");
+                        all.warnings.push(not_listed(&plugin, &error.message));
+                        continue;
+                    }
+                };
+                let names = listed.iter().map(|volume| volume.name.clone()).collect();
+                volumes.listed.lock().store(asked, &plugin, names);
+                for volume in listed {
+                    let mut recorded = Ok((None, None));
+                    if folders.contains(&volume.name) {
+                        recorded = volumes.labels_and_options(&volume.name);
+                    }
+                    all.add(recorded.map(|recorded| describe(&plugin, volume, scope, recorded)));
                 }
             }
-        }
-        (all, warnings)
-    }
-
-    fn describe(&self, driver: &str, volume: PluginVolume, scope: String) -> Result<Volume> {
-        let (labels, options) = self.labels_and_options(&volume.name)?;
-        Ok(Volume {
-            created_at: Time(volume.created_at),
-            driver: driver.to_owned(),
-            labels,
-            mountpoint: volume.mountpoint,
-            name: volume.name,
-            options: Some(options.unwrap_or_default()),
-            scope,
-            status: volume.status,
+            for plugin in unasked {
+                all.warnings.push(not_listed(&plugin, "it is not running"));
+            }
+            Ok(all)
         })
+        .await
+    }
+}
+
+fn not_listed(plugin: &str, why: &str) -> String {
+    format!("cannot list the volumes of plugin {plugin}: {why}")
+}
+
+fn describe(
+    driver: &str,
+    volume: PluginVolume,
+    scope: &str,
+    (labels, options): (Option<Labels>, Option<Labels>),
+) -> Volume {
+    Volume {
+        created_at: Time(volume.created_at),
+        driver: driver.to_owned(),
+        labels,
+        mountpoint: volume.mountpoint,
+        name: volume.name,
+        options: Some(options.unwrap_or_default()),
+        scope: scope.to_owned(),
+        status: volume.status,
     }
 }

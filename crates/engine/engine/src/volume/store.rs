@@ -15,16 +15,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use engine_types::volume::{CreateRequest, Volume};
+use engine_types::volume::Volume;
 use engine_types::{Error, Result, Time};
 use parking_lot::Mutex;
 use plugin_client::Plugins;
+use plugin_client::requester::unless_gone;
 
 use super::bind_disks::check_unmounted;
 use super::device::{self, DeviceOptions};
+use super::last_lists::LastLists;
 use super::path_locks::{PathLock, PathLocks};
 use super::used::UsedStorage;
-use crate::error::{Doing, wait};
+use crate::error::{Doing, blocking};
 use crate::events::Events;
 use crate::files::directory::set_mode;
 use crate::names;
@@ -45,7 +47,38 @@ pub(crate) type Labels = BTreeMap<String, String>;
 
 /// Who needs a volume at the moment, by volume: ids of containers that are being created, starting or running, and whether the
 /// volume's plugin has mounted it for them. None of it is stored, because it follows from the containers' records.
-pub(super) type Users = BTreeMap<String, BTreeMap<String, bool>>;
+pub(crate) type Users = BTreeMap<String, BTreeMap<String, bool>>;
+
+/// The right to create, rename or remove one volume. Each write to a volume's folder needs it, so none can race with a removal.
+#[derive(Clone)]
+pub(crate) struct NameLock {
+    name: String,
+    _lock: Arc<PathLock>,
+}
+
+impl NameLock {
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+/// Volumes, and a warning for each volume or plugin that is left out.
+#[derive(Default)]
+pub(crate) struct Listing {
+    pub volumes: Vec<Volume>,
+    pub warnings: Vec<String>,
+}
+
+impl Listing {
+    pub fn add(&mut self, volume: Result<Volume>) {
+        match volume {
+            Ok(volume) => self.volumes.push(volume),
+            Err(error) => self
+                .warnings
+                .push(format!("a volume is not listed: {error}")),
+        }
+    }
+}
 
 pub(crate) struct Volumes {
     dir: PathBuf,
@@ -59,8 +92,7 @@ pub(crate) struct Volumes {
     pub(super) mounting: Arc<PathLocks>,
     /// Volumes that are being filled, and paths of the host whose file server is being checked.
     pub(super) files: PathLocks,
-    /// The names in each plugin's last list of volumes.
-    pub(super) listed: Mutex<BTreeMap<String, BTreeSet<String>>>,
+    pub(super) listed: Mutex<LastLists>,
     /// Mounts, as `<container>/<volume>`, whose plugin was away when they ended.
     pub(super) owed_unmounts: Arc<Mutex<BTreeSet<PathBuf>>>,
     /// The daemon starts, and does not wait for plugins to unmount.
@@ -85,90 +117,56 @@ impl Volumes {
     }
 
     /// Hold this from the check that a volume has no users until it is removed.
-    pub async fn lock_name(&self, name: &str) -> PathLock {
-        self.names.lock(name.as_ref()).await
+    pub async fn lock_name(&self, name: &str) -> NameLock {
+        NameLock {
+            name: name.to_owned(),
+            _lock: Arc::new(self.names.lock(name.as_ref()).await),
+        }
     }
 
-    /// Creates a volume unless it exists. Without a name it gets a random one. An empty `driver` is the one that has a volume of
-    /// this name, otherwise `local`. Returns the name and the driver. Waits for plugins.
-    /// The volume is reserved for the container `user`, after an error too.
-    pub fn create(&self, request: CreateRequest, user: Option<&str>) -> Result<(String, String)> {
-        let driver = self.full_name(&request.driver);
-        let driver = driver.as_str();
-        let options = &request.driver_opts.unwrap_or_default();
-        let mut labels = request.labels.unwrap_or_default();
-        let mut name = request.name;
-        if name.is_empty() {
-            labels.insert(ANONYMOUS.to_owned(), String::new());
-            name = engine_types::id::random()?;
-        }
-        check(&name)?;
-        let locked = wait(async { tokio::time::timeout(NAME_WAIT, self.lock_name(&name)).await });
-        let _lock = locked.map_err(|_| {
-            Error::conflict(format!(
-                "create {name}: other requests for this volume still wait for its plugin"
-            ))
-        })?;
-        if let Some(user) = user {
-            let mut users = self.users.lock();
-            users
-                .entry(name.clone())
-                .or_default()
-                .entry(user.to_owned())
-                .or_default();
-        }
-        let known = self.driver(&name)?.map(|known| self.full_name(&known));
-        if known.is_none()
-            && driver.is_empty()
-            && !labels.contains_key(ANONYMOUS)
-            && let Some(plugin) = self.find_plugin(&name)?
-        {
-            // Without a record, a local volume would take its name while the plugin is away.
-            self.write_folder(&name, &plugin, &Labels::new(), &DeviceOptions::new())?;
-            return Ok((name, plugin));
-        }
-        let driver = match (known, driver) {
-            (Some(known), "") => known,
-            (Some(known), driver) if known != driver => {
-                return Err(Error::conflict(format!(
-                    "create {name}: driver '{known}' already has volume '{name}': volume name must be unique"
-                )));
-            }
-            (Some(known), _) => known,
-            (None, "") => LOCAL.to_owned(),
-            (None, driver) => driver.to_owned(),
-        };
+    /// Like [`Self::lock_name`], for a request that can give up: after a time limit, or when its client has gone.
+    pub async fn await_name(&self, name: &str) -> Result<NameLock> {
+        let wait = tokio::time::timeout(NAME_WAIT, self.lock_name(name));
+        let locked = unless_gone(wait).await?;
+        locked.map_err(|_| {
+            Error::conflict("other requests for this volume still wait for its plugin")
+        })
+    }
+
+    /// Runs work on this host's disk on a thread that may block.
+    pub async fn on_disk<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let volumes = self.clone();
+        blocking(move || work(&volumes)).await
+    }
+
+    /// Stores a new volume, or the new options of a plugin's volume.
+    pub(super) fn add(
+        &self,
+        lock: &NameLock,
+        driver: &str,
+        labels: &Labels,
+        options: &DeviceOptions,
+    ) -> Result<()> {
+        let name = lock.name();
         if driver == LOCAL {
-            if self.exists(&name) {
-                return Ok((name, driver));
-            }
-            self.check_present(&name)?;
+            self.check_present(name)?;
             device::check(options).map_err(|error| error.context(format!("create {name}")))?;
-        } else {
-            // A plugin that has forgotten a volume gets the options that it was created with.
-            let mut sent = options.clone();
-            if sent.is_empty() {
-                sent = self.read(&name, OPTIONS)?.unwrap_or_default();
-            }
-            let created = self.create_in_plugin(&name, &driver, &sent);
-            let is_new = created.map_err(|error| error.context(format!("create {name}")))?;
-            let has_new_options = is_new && !options.is_empty();
-            if self.driver(&name)?.is_some() && !has_new_options {
-                return Ok((name, driver));
-            }
         }
-        let written = self.write_folder(&name, &driver, &labels, options);
-        if written.is_err() && self.driver(&name) == Ok(None) {
+        let written = self.write_folder(lock, driver, labels, options);
+        if written.is_err() && self.driver(name) == Ok(None) {
             // The next volume of this name must not get these labels and options.
-            let folder = self.dir.join(&name);
+            let folder = self.dir.join(name);
             for file in [LABELS, OPTIONS] {
                 let _ = std::fs::remove_file(folder.join(file));
             }
             let _ = std::fs::remove_dir(folder);
         }
         written?;
-        self.event("create", &name, &driver);
-        Ok((name, driver))
+        self.event("create", name, driver);
+        Ok(())
     }
 
     /// A managed plugin's name with its tag. No plugin can take the place of the driver `local`.
@@ -179,13 +177,14 @@ impl Volumes {
         self.plugins.full_name(driver)
     }
 
-    fn write_folder(
+    pub(super) fn write_folder(
         &self,
-        name: &str,
+        lock: &NameLock,
         driver: &str,
         labels: &Labels,
         options: &DeviceOptions,
     ) -> Result<()> {
+        let name = lock.name();
         let what = format!("create volume {name}");
         let folder = self.dir.join(name);
         disk::create_dirs(&folder, 0o701).doing(&what)?;
@@ -200,7 +199,7 @@ impl Volumes {
             )
         };
         for (map, file_name) in [(labels, LABELS), (options, OPTIONS)] {
-            if !map.is_empty() || folder.join(file_name).exists() {
+            if !map.is_empty() || disk::exists(&folder.join(file_name)).doing(&what)? {
                 let text = serde_json::to_vec(map).doing(&what)?;
                 write(file_name, &text).doing(&what)?;
             }
@@ -226,26 +225,11 @@ impl Volumes {
 
     /// The driver of a volume that was created here; `None` if there is none.
     pub fn driver(&self, name: &str) -> Result<Option<String>> {
-        if self.exists(name) {
+        if self.is_local(name)? {
             return Ok(Some(LOCAL.to_owned()));
         }
-        match std::fs::read_to_string(self.dir.join(name).join(DRIVER)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            driver => driver
-                .map(Some)
-                .doing(format!("read the driver of volume {name}")),
-        }
-    }
-
-    /// Waits for the volume's plugin, if it has one.
-    pub fn get(&self, name: &str) -> Result<Volume> {
-        let missing = || Error::not_found(format!("get {name}: no such volume"));
-        check(name).map_err(|_| missing())?;
-        let driver = self.find_driver(name)?;
-        match driver.ok_or_else(missing)? {
-            driver if driver == LOCAL => self.get_local(name),
-            driver => self.get_from_plugin(name, &driver),
-        }
+        let driver = disk::found(std::fs::read_to_string(self.dir.join(name).join(DRIVER)));
+        driver.doing(format!("read the driver of volume {name}"))
     }
 
     pub(crate) fn get_local(&self, name: &str) -> Result<Volume> {
@@ -279,19 +263,14 @@ impl Volumes {
     }
 
     fn read(&self, name: &str, file: &str) -> Result<Option<BTreeMap<String, String>>> {
-        match std::fs::read(self.dir.join(name).join(file)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            text => {
-                let what = format!("read {file} of volume {name}");
-                Ok(Some(
-                    serde_json::from_slice(&text.doing(&what)?).doing(&what)?,
-                ))
-            }
-        }
+        let what = format!("read {file} of volume {name}");
+        let text = disk::found(std::fs::read(self.dir.join(name).join(file))).doing(&what)?;
+        text.map(|text| serde_json::from_slice(&text).doing(&what))
+            .transpose()
     }
 
-    pub(crate) fn exists(&self, name: &str) -> bool {
-        device::is_mounted(&self.data(name)).is_ok()
+    pub(crate) fn is_local(&self, name: &str) -> Result<bool> {
+        disk::exists(&self.data(name)).doing(format!("look for volume {name}"))
     }
 
     /// Fails if a local volume only seems to be empty or unknown, because its disk or its folder is missing.
@@ -312,67 +291,58 @@ impl Volumes {
         self.read(name, OPTIONS)
     }
 
-    /// Waits for plugins. Also returns a warning for each one that does not list its volumes.
-    pub fn all(&self) -> Result<(Vec<Volume>, Vec<String>)> {
-        let mut all = self.all_local()?;
-        let (mut others, warnings) = self.all_of_plugins();
-        others.retain(|other| !all.iter().any(|volume| volume.name == other.name));
-        all.extend(others);
-        all.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok((all, warnings))
-    }
-
     /// The volumes of the driver `local`.
-    pub fn all_local(&self) -> Result<Vec<Volume>> {
-        let names = self.local_names()?;
-        let volumes = names.iter().filter_map(|name| self.get_local(name).ok());
-        Ok(volumes.collect())
+    pub fn all_local(&self) -> Result<Listing> {
+        let mut all = Listing::default();
+        for name in self.local_names()? {
+            all.add(self.is_local(&name).and_then(|_| self.get_local(&name)));
+        }
+        Ok(all)
     }
 
+    /// Also has the names of folders that cannot be read, because they may be volumes.
     pub(crate) fn local_names(&self) -> Result<Vec<String>> {
         let mut names = self.folders()?;
-        names.retain(|name| self.exists(name));
+        names.retain(|name| self.is_local(name) != Ok(false));
         Ok(names)
     }
 
-    /// The drivers of the volumes that were created here, by volume. Asks no plugin.
-    pub fn drivers(&self) -> Result<BTreeMap<String, String>> {
-        let names = self.folders()?.into_iter();
-        let drivers = names.filter_map(|name| Some((name.clone(), self.driver(&name).ok()??)));
-        Ok(drivers.collect())
-    }
-
-    fn folders(&self) -> Result<Vec<String>> {
-        let mut names = Vec::new();
-        let entries = match std::fs::read_dir(&self.dir) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(names),
-            entries => entries.doing("list the volumes")?,
-        };
-        for entry in entries {
-            let name = entry.doing("list the volumes")?.file_name();
-            names.extend(name.into_string());
+    /// The plugins of the volumes that were created or used here, by volume. Asks no plugin.
+    pub fn recorded_plugins(&self) -> Result<BTreeMap<String, String>> {
+        let mut plugins = BTreeMap::new();
+        for name in self.folders()? {
+            let folder = self.dir.join(&name);
+            // Only the folders of local volumes lead to other disks, whose failure must not hold up the plugins.
+            if folder.is_symlink() || self.is_local(&name) == Ok(true) {
+                continue;
+            }
+            let driver = disk::found(std::fs::read_to_string(folder.join(DRIVER)));
+            if let Some(driver) = driver.doing(format!("read the driver of volume {name}"))? {
+                plugins.insert(name, driver);
+            }
         }
-        Ok(names)
+        Ok(plugins)
     }
 
-    /// Removes a volume. With `force`, it is forgotten even if its plugin does not remove it.
-    pub fn delete(&self, name: &str, force: bool) -> Result<()> {
+    pub(super) fn folders(&self) -> Result<Vec<String>> {
+        let entries = disk::entries(&self.dir).doing("list the volumes")?;
+        let names = entries
+            .iter()
+            .flat_map(|entry| entry.file_name().into_string());
+        Ok(names.collect())
+    }
+
+    /// Removes all that this host has of a volume.
+    pub fn erase(&self, lock: &NameLock, driver: &str, force: bool) -> Result<()> {
+        let name = lock.name();
         let what = format!("remove {name}");
         let folder = self.dir.join(name);
         disk::check_root(&folder).doing(&what)?;
-        let driver = self.find_driver(name)?;
-        let driver = driver.unwrap_or_else(|| LOCAL.to_owned());
         // The next container would get an empty volume in place of the one on the missing disk.
         if driver == LOCAL && !force {
             self.used.check_disk(&self.own_folder(name)?)?;
         }
-        if driver != LOCAL {
-            match self.remove_from_plugin(name, &driver) {
-                Err(error) if !force => return Err(error.context(what)),
-                Err(error) => tracing::warn!(name, %error, "a plugin failed to remove a volume"),
-                Ok(()) => {}
-            }
-        } else if self.device(name)?.is_some() {
+        if driver == LOCAL && self.device(name)?.is_some() {
             // The files belong to the mounted file system. Remove only the empty mount point.
             let data = self.data(name);
             device::unmount(&data)?;
@@ -391,12 +361,16 @@ impl Volumes {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             synced => synced.doing(&what)?,
         }
-        self.forget_listed(name);
-        self.event("destroy", name, &driver);
+        // A late check of a former container's storage may have remembered the volume again.
+        self.used.forget_volume(name)?;
+        self.listed.lock().forget_volume(name);
+        self.event("destroy", name, driver);
         Ok(())
     }
 
-    pub fn rename(&self, name: &str, new: &str) -> Result<()> {
+    pub fn rename(&self, from: &NameLock, to: &NameLock) -> Result<()> {
+        let name = from.name();
+        let new = to.name();
         check(new)?;
         let what = format!("rename volume {name}");
         // A disk would go along, and come back over the new volume of this name at the next boot.

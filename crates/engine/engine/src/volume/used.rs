@@ -28,6 +28,8 @@ const SYSTEM_FOLDERS: [&str; 4] = ["/dev", "/proc", "/run/user", "/sys"];
 
 /// Held while a record is written, because containers with the same storage start side by side.
 static WRITING: Mutex<()> = Mutex::new(());
+/// Held from the check that a volume exists until its record is written, and while a record is removed.
+static VOLUME_RECORDS: Mutex<()> = Mutex::new(());
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -85,7 +87,8 @@ impl UsedStorage {
 
     fn has_disk_above(&self, real: &Path) -> bool {
         let mut points = real.ancestors();
-        points.any(|point| self.disk_record(point).exists())
+        // If that is unknown, the full check reports why.
+        points.any(|point| disk::exists(&self.disk_record(point)).unwrap_or(true))
     }
 
     /// Whether a path is on the data root's disk, and has never been on another one. This saves reading the host's mounts, which
@@ -191,13 +194,31 @@ impl UsedStorage {
             }
             is_lasting = !is_temporary_type(&mount) || self.has_data_root(&mount);
         }
-        if is_named
-            && is_lasting
-            && let Some(record) = self.volume_record(name)
-        {
-            remember(&record);
+        if is_named && is_lasting {
+            self.remember_volume(name);
         }
         Ok(())
+    }
+
+    /// Writes a volume's record unless it exists. A full disk does not stop the container, and the next start tries again.
+    fn remember_volume(&self, name: &str) {
+        if let Some(record) = self.volume_record(name)
+            && !record.exists()
+            && let Err(error) = self.save_volume(name, &record)
+        {
+            tracing::warn!(%error, "failed to remember a container's storage");
+        }
+    }
+
+    /// Writes nothing for a volume that has been removed. A check that has waited for a file server can end long after its
+    /// container, and its record would block the name.
+    fn save_volume(&self, name: &str, record: &Path) -> Result<()> {
+        let _unchanging = VOLUME_RECORDS.lock();
+        let folder = self.data_root.join("volumes").join(name);
+        if !disk::exists(&folder).doing(format!("look for volume {name}"))? {
+            return Ok(());
+        }
+        save(record, &Used::default())
     }
 
     /// Decides whether a plugin may create a volume that it does not know. Some plugins forget their volumes when they restart,
@@ -224,11 +245,9 @@ impl UsedStorage {
             if tree_copy::is_vacant(folder).doing(format!("read {}", folder.display()))? {
                 return Err(lost_by_plugin(name, &record));
             }
-            return save(&record, &Used::default());
+            return self.save_volume(name, &record);
         }
-        if let Some(record) = self.volume_record(name) {
-            remember(&record);
-        }
+        self.remember_volume(name);
         Ok(())
     }
 
@@ -240,6 +259,7 @@ impl UsedStorage {
         let what = format!("forget volume {name}");
         let folder = disk::resolve(&self.data_root.join("volumes")).join(name);
         disk::remove_dir_all(&self.disk_folder(&folder)).doing(&what)?;
+        let _unchanging = VOLUME_RECORDS.lock();
         disk::remove_file(&record, Survives::PowerCut).doing(&what)
     }
 
@@ -330,10 +350,12 @@ fn mount_at(point: &str, file_system: &str) -> Mount {
 }
 
 fn load(record: &Path) -> Result<Option<Used>> {
-    if !record.is_file() {
+    let what = format!("read {}", record.display());
+    let file = disk::found(record.metadata()).doing(&what)?;
+    if !file.is_some_and(|file| file.is_file()) {
         return Ok(None);
     }
-    disk::json::load(record).doing(format!("read {}", record.display()))
+    disk::json::load(record).doing(&what)
 }
 
 fn save(record: &Path, used: &Used) -> Result<()> {
@@ -490,8 +512,17 @@ mod tests {
     }
 
     #[test]
+    fn a_removed_volume_is_not_remembered_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let used = UsedStorage::new(dir.path());
+        used.use_plugins_volume("rows", dir.path()).unwrap();
+        used.allow_creation("rows", false).unwrap();
+    }
+
+    #[test]
     fn a_volume_that_its_plugin_has_forgotten_has_to_show_data() {
         let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(dir.path().join("volumes/rows")).unwrap();
         let used = UsedStorage::new(dir.path());
         let folder = dir.path().join("mounted");
         std::fs::create_dir_all(folder.join("lost+found")).unwrap();

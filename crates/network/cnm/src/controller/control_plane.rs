@@ -135,8 +135,8 @@ pub(super) async fn add_shared(
     if is_current()? {
         return Ok(hold);
     }
-    if changeable.is_some() {
-        context.commit_network(&lock, managed).await?;
+    if let Some(network) = changeable {
+        context.commit_new_network(&lock, network.clone()).await?;
     } else if let Some(mut network) = managed {
         create_at_plugin(context, &lock, &mut network).await?;
     } else {

@@ -203,7 +203,8 @@ fn load_remote(state: &mut State, store: &Records) -> Result<()> {
 /// Whether the host has been rebooted since the sandbox was created, so that nothing of it is left in the kernel. If a plugin
 /// knows the sandbox, it is kept until the plugin has been told.
 fn is_lost(state: &State, sandbox: &Sandbox, kernel: &dyn KernelNetwork) -> bool {
-    let exists = |ns| kernel.netns_path(&ns).exists();
+    // A namespace that cannot be looked for may be there.
+    let exists = |ns| kernel.netns_path(&ns).try_exists().unwrap_or(true);
     if sandbox.spec.role == Role::Host {
         return !state
             .own_networks(sandbox)

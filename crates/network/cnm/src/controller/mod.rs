@@ -28,6 +28,7 @@ mod queries;
 mod remove_network;
 mod restore;
 mod retry;
+mod row_locks;
 mod sandbox;
 mod self_managed;
 mod start;

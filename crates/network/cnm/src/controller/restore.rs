@@ -23,7 +23,7 @@ impl Controller {
     pub async fn restore(&self, alive: &[String]) -> Result<()> {
         let context = &self.0;
         let alive: BTreeSet<_> = alive.iter().map(String::as_str).collect();
-        plugin::replay_requests(context);
+        plugin::follow_restarts(context);
         plugin::remove_unfinished(context);
         let sandboxes: Vec<Sandbox> = context.state().sandboxes.values().cloned().collect();
         let is_alive = |s: &Sandbox| {

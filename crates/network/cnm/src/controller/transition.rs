@@ -22,6 +22,7 @@ use super::flow_names::name_flows;
 use super::gateway_bridge::ensure_gateway_bridge;
 use super::peer_exchange::announce_endpoints;
 use super::policy_filter::{collect, keep_filters, update_filters};
+use super::row_locks::RowLocks;
 use crate::context::Context;
 use crate::desired::{
     ChangedServices, Rows, changed_peer_rows, difference, ended_connections, sandbox_rows,
@@ -56,8 +57,8 @@ pub(super) async fn transition(
     let ingress = ingress.filter(|id| !scope.networks.contains(id));
     scope.networks.extend(ingress);
     let touched = touched_networks(&context.state(), &scope);
-    let _unchanging = context.network_locks.shared(touched).await;
-    let _locks = context.lock_network_rows(&scope.networks).await;
+    let _unchanging = context.network_locks.shared(touched.clone()).await;
+    let mut locks = RowLocks::new(context, &scope.networks, &Vec::from_iter(touched)).await;
     let (before, old_rows) = {
         let mut state = context.state();
         let before = state.sandboxes.get(scope.container).cloned();
@@ -78,26 +79,32 @@ pub(super) async fn transition(
         state.set_sandbox(scope.container, after);
         (before, old_rows)
     };
-    let mut applied = apply(context, &scope, before.as_ref(), old_rows).await;
+    let mut applied = apply(context, &scope, &mut locks, before.as_ref(), old_rows).await;
     if applied.is_ok() || scope.force {
         applied = applied.and(context.store_sandbox(scope.container));
     }
     if applied.is_err() && !scope.force {
-        roll_back(context, &scope, before).await;
+        roll_back(context, &scope, &mut locks, before).await;
         return applied;
     }
-    finish(context, &scope, before.as_ref()).await;
+    finish(context, &scope, &mut locks, before.as_ref()).await;
     applied
 }
 
 async fn apply(
     context: &Context,
     scope: &TransitionScope<'_>,
+    locks: &mut RowLocks<'_>,
     before: Option<&Sandbox>,
     old_rows: Rows,
 ) -> Result<()> {
     let container = scope.container;
-    join_plugins(context, container, before).await?;
+    let joins_plugin = plugin::has_new_endpoints(&context.state(), container, before);
+    if joins_plugin {
+        locks
+            .released(boxed::future(join_plugins(context, container, before)))
+            .await?;
+    }
     prepare_host(context, container).await?;
     // The policy filters come before the links, so that no packet passes unfiltered.
     if context.state().sandboxes.contains_key(container) {
@@ -121,16 +128,15 @@ async fn apply(
     }
     let new_ports = services.commit(&mut context.state());
     update_ingress(context, &scope.networks, new_ports).await;
-    applied = applied.and(plugin::change_gateway(context, container, before).await);
+    let gateway = plugin::change_gateway(context, container, before);
+    applied = applied.and(locks.released(boxed::future(gateway)).await);
     applied.and(update_port_relay(context, container).await)
 }
 
 /// Lets plugins create and join their new endpoints. After their answers, the sandbox may need
 /// `docker_gwbridge` for its default route, or no longer need it.
 async fn join_plugins(context: &Context, container: &str, before: Option<&Sandbox>) -> Result<()> {
-    if !plugin::join_new(context, container, before).await? {
-        return Ok(());
-    }
+    plugin::join_new(context, container, before).await?;
     let needs_bridge = plugin::needs_gateway_bridge(&context.state(), container);
     if needs_bridge {
         ensure_gateway_bridge(context).await?;
@@ -186,7 +192,12 @@ async fn prepare_host(context: &Context, container: &str) -> Result<()> {
 }
 
 /// Releases what only the former sandbox had, and updates what depends on the sandbox.
-async fn finish(context: &Context, scope: &TransitionScope<'_>, before: Option<&Sandbox>) {
+async fn finish(
+    context: &Context,
+    scope: &TransitionScope<'_>,
+    locks: &mut RowLocks<'_>,
+    before: Option<&Sandbox>,
+) {
     let container = scope.container;
     let (after, ended) = {
         let state = context.state();
@@ -219,7 +230,8 @@ async fn finish(context: &Context, scope: &TransitionScope<'_>, before: Option<&
         // The sandbox's last flows get their DNS names from its resolver, which ends below.
         name_flows(context).await;
     }
-    plugin::leave_removed(context, before, after, false).await;
+    let leave = plugin::leave_removed(context, before, after, false);
+    locks.released(boxed::future(leave)).await;
     {
         let mut state = context.state();
         state.release_difference(before, after);
@@ -233,11 +245,17 @@ async fn finish(context: &Context, scope: &TransitionScope<'_>, before: Option<&
     update_resolver(context, container);
     tell_resolvers(context).await;
     announce_endpoints(context, container, before);
-    plugin::release_difference(context, before, after).await;
+    let release = plugin::release_difference(context, before, after);
+    locks.released(boxed::future(release)).await;
     update_links(context, container).await;
 }
 
-async fn roll_back(context: &Context, scope: &TransitionScope<'_>, before: Option<Sandbox>) {
+async fn roll_back(
+    context: &Context,
+    scope: &TransitionScope<'_>,
+    locks: &mut RowLocks<'_>,
+    before: Option<Sandbox>,
+) {
     let container = scope.container;
     let (failed, changes, services) = {
         let mut state = context.state();
@@ -271,16 +289,18 @@ async fn roll_back(context: &Context, scope: &TransitionScope<'_>, before: Optio
         tracing::error!(container, %error, "cannot undo a failed change of a sandbox in the kernel");
     }
     settle_filters(context, scope).await;
-    if let Err(error) = plugin::change_gateway(context, container, failed.as_ref()).await {
-        tracing::warn!(container, %error, "cannot restore the former default route at its plugin");
-    }
-    plugin::leave_removed(context, failed.as_ref(), before.as_ref(), true).await;
-    let new_ports = {
-        let mut state = context.state();
-        state.release_difference(failed.as_ref(), before.as_ref());
-        services.commit(&mut state)
-    };
+    let new_ports = services.commit(&mut context.state());
     update_ingress(context, &scope.networks, new_ports).await;
+    let undo = async {
+        if let Err(error) = plugin::change_gateway(context, container, failed.as_ref()).await {
+            tracing::warn!(container, %error, "cannot restore the former default route at its plugin");
+        }
+        plugin::leave_removed(context, failed.as_ref(), before.as_ref(), true).await;
+    };
+    locks.released(boxed::future(undo)).await;
+    context
+        .state()
+        .release_difference(failed.as_ref(), before.as_ref());
     if let Err(error) = update_port_relay(context, container).await {
         tracing::warn!(container, %error, "the port relay still serves ports of a failed change");
     }

@@ -23,7 +23,7 @@ pub(crate) async fn install(
         validate(&state, network)?;
     }
     add_to_kernel(context, network).await?;
-    let stored = context.commit_network(lock, Some(network.clone())).await;
+    let stored = context.commit_new_network(lock, network.clone()).await;
     if stored.is_err()
         && let Err(error) = remove_from_kernel(context, &network.id).await
     {

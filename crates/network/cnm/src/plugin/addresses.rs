@@ -1,17 +1,17 @@
 //! Requests endpoints' addresses from IPAM plugins.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use engine_types::network::EndpointSettings;
 use engine_types::{Error, Result};
 use netstate::Mac;
 
-use super::lookup::ipam_plugin;
+use super::replay::{Ipam, informed_ipam};
 use crate::context::Context;
 use crate::endpoint_settings::static_addresses;
 use crate::model::{GivenAddresses, Network, Sandbox, interface_options};
-use crate::plugin_interface::{AddressRequest, IpamPlugin, PoolRequest, Purpose};
+use crate::plugin_interface::{AddressRequest, Purpose};
 
 /// Requests an address of each family that the network has. Returns `None` if no plugin allocates its addresses.
 pub(crate) async fn request_addresses(
@@ -20,7 +20,7 @@ pub(crate) async fn request_addresses(
     container: &str,
     settings: &EndpointSettings,
 ) -> Result<Option<GivenAddresses>> {
-    let Some(ipam) = ipam_plugin(context, network).await? else {
+    let Some(ipam) = informed_ipam(context, network).await? else {
         return Ok(None);
     };
     let name = context.state().sandbox(container)?.spec.name().to_owned();
@@ -28,7 +28,7 @@ pub(crate) async fn request_addresses(
         Some(config) => static_addresses(config)?,
         None => Vec::new(),
     };
-    let mac = match (ipam.requires_mac(), settings.mac_address.get()) {
+    let mac = match (ipam.plugin.requires_mac(), settings.mac_address.get()) {
         (false, _) => None,
         (true, Some(mac)) => Some(mac),
         (true, None) => Some(random_mac()?),
@@ -43,7 +43,7 @@ pub(crate) async fn request_addresses(
         }
         let wanted = wanted.iter().find(|ip| ip.is_ipv6() == v6).copied();
         let purpose = Purpose::Endpoint { name: &name, mac };
-        match request_address(network, ipam.as_ref(), v6, wanted, &purpose).await {
+        match request_address(context, network, &ipam, v6, wanted, &purpose).await {
             Ok(address) => given.addresses.extend(address),
             Err(error) => {
                 release_addresses(context, network, &given.addresses).await;
@@ -56,8 +56,9 @@ pub(crate) async fn request_addresses(
 
 /// Requests an address from the pool that contains the wanted one, or else from the first pool that has a free one.
 async fn request_address(
+    context: &Context,
     network: &Network,
-    ipam: &dyn IpamPlugin,
+    ipam: &Ipam,
     v6: bool,
     wanted: Option<IpAddr>,
     purpose: &Purpose<'_>,
@@ -67,24 +68,45 @@ async fn request_address(
     let mut last = Ok(None);
     for pool in of_family.filter(|p| wanted.is_none_or(|ip| p.subnet.contains(&ip))) {
         let request = AddressRequest {
-            pool: pool.id.as_deref().unwrap_or_default(),
+            pool: ipam.pool_id(pool),
             wanted,
             purpose: purpose.clone(),
         };
-        last = match ipam.request_address(request).await {
+        last = match request_unused(context, network, ipam, request).await {
             Err(error) => Err(error),
-            Ok(given) if pool.subnet.contains(&given.addr()) => return Ok(Some(given.addr())),
+            Ok(given) if pool.subnet.contains(&given) => return Ok(Some(given)),
             Ok(given) => {
                 return Err(Error::system(format!(
                     "ipam driver {} gave the address {}, which is not in its pool {}",
-                    network.ipam.driver,
-                    given.addr(),
-                    pool.subnet
+                    network.ipam.driver, given, pool.subnet
                 )));
             }
         };
     }
     last
+}
+
+/// Asks again while the plugin gives addresses that are in use, as it does after it has lost its memory. They are not released,
+/// so the plugin has them on its books again.
+async fn request_unused(
+    context: &Context,
+    network: &Network,
+    ipam: &Ipam,
+    request: AddressRequest<'_>,
+) -> Result<IpAddr> {
+    let mut offered = BTreeSet::new();
+    loop {
+        let given = ipam.plugin.request_address(request.clone()).await?.addr();
+        if request.wanted.is_some() || !context.state().is_address_used(network, given) {
+            return Ok(given);
+        }
+        if !offered.insert(given) {
+            return Err(Error::system(format!(
+                "ipam driver {} keeps giving the address {given}, which is already in use",
+                network.ipam.driver
+            )));
+        }
+    }
 }
 
 fn random_mac() -> Result<Mac> {
@@ -94,21 +116,26 @@ fn random_mac() -> Result<Mac> {
     Ok(Mac(mac))
 }
 
+/// Returns addresses to the plugin, except those that are in use on this host.
 pub(crate) async fn release_addresses(context: &Context, network: &Network, addresses: &[IpAddr]) {
     if addresses.is_empty() {
         return;
     }
-    let ipam = match ipam_plugin(context, network).await {
+    let ipam = match informed_ipam(context, network).await {
         Ok(Some(ipam)) => Ok(ipam),
         Ok(None) => return,
         Err(error) => Err(error),
     };
     for address in addresses {
-        let pool = network.pool_of(address);
-        let pool = pool.and_then(|(_, pool)| pool.id.as_deref());
-        let pool = pool.unwrap_or_default();
+        if context.state().is_address_used(network, *address) {
+            continue;
+        }
         let released = match &ipam {
-            Ok(ipam) => ipam.release_address(pool, *address).await,
+            Ok(ipam) => {
+                let pool = network.pool_of(address);
+                let id = pool.map_or("", |(_, pool)| ipam.pool_id(pool));
+                ipam.plugin.release_address(id, *address).await
+            }
             Err(error) => Err(error.clone()),
         };
         if let Err(error) = released {
@@ -134,76 +161,4 @@ pub(crate) async fn release_difference(
             release_addresses(context, &network, &addresses).await;
         }
     }
-}
-
-/// After a restart, requests all pools and addresses again from those IPAM plugins that want it. This happens in the
-/// background.
-pub(crate) fn replay_requests(context: &Arc<Context>) {
-    let networks: Vec<Network> = {
-        let state = context.state();
-        let networks = state.all_networks().filter(|n| n.has_ipam_plugin());
-        networks.cloned().collect()
-    };
-    for network in networks {
-        let context = context.clone();
-        boxed::spawn(async move {
-            if let Err(error) = replay(&context, &network).await {
-                tracing::warn!(network = %network.name, ipam = %network.ipam.driver, %error, "cannot request a network's addresses again from its plugin");
-            }
-        });
-    }
-}
-
-async fn replay(context: &Context, network: &Network) -> Result<()> {
-    let Some(ipam) = ipam_plugin(context, network).await? else {
-        return Ok(());
-    };
-    if !ipam.requires_replay() {
-        return Ok(());
-    }
-    let endpoints: Vec<_> = {
-        let state = context.state();
-        let endpoints = state.endpoints_on(&network.id);
-        let named = endpoints.map(|(s, e)| (s.spec.name().to_owned(), e.clone()));
-        named.collect()
-    };
-    for pool in &network.pools {
-        let range = pool.range.map_or_default(|r| r.to_string());
-        let request = PoolRequest {
-            address_space: &network.address_space,
-            options: network.ipam.options.as_ref(),
-            subnet: &pool.subnet.to_string(),
-            range: &range,
-            v6: pool.subnet.addr().is_ipv6(),
-        };
-        let given = ipam.request_pool(request).await?;
-        if Some(&given.id) != pool.id.as_ref() {
-            let former = pool.id.as_deref().unwrap_or_default();
-            return Err(Error::system(format!(
-                "the plugin has changed the id of pool {former} to {}",
-                given.id
-            )));
-        }
-        let request = |wanted, purpose| AddressRequest {
-            pool: &given.id,
-            wanted: Some(wanted),
-            purpose,
-        };
-        if let Some(gateway) = pool.gateway {
-            let request = request(gateway, Purpose::Gateway);
-            ipam.request_address(request).await?;
-        }
-        for aux in pool.aux.values() {
-            let request = request(*aux, Purpose::Reserved);
-            ipam.request_address(request).await?;
-        }
-        for (name, endpoint) in &endpoints {
-            let mac = endpoint.known_mac().filter(|_| ipam.requires_mac());
-            for ip in endpoint.ips().filter(|ip| pool.subnet.contains(ip)) {
-                let request = request(ip, Purpose::Endpoint { name, mac });
-                ipam.request_address(request).await?;
-            }
-        }
-    }
-    Ok(())
 }

@@ -20,20 +20,25 @@ use crate::plugin_interface::{Answer, Assigned, NetworkPlugin};
 use crate::state::State;
 use crate::store::SANDBOXES;
 
-/// Creates and joins the endpoints of plugins that the sandbox did not have `before`. Returns whether there were any.
+/// Whether the sandbox has an endpoint of a plugin that it did not have `before`.
+pub(crate) fn has_new_endpoints(state: &State, container: &str, before: Option<&Sandbox>) -> bool {
+    !plugin_difference(state, state.sandboxes.get(container), before).is_empty()
+}
+
+/// Creates and joins the endpoints of plugins that the sandbox did not have `before`.
 pub(crate) async fn join_new(
     context: &Context,
     container: &str,
     before: Option<&Sandbox>,
-) -> Result<bool> {
+) -> Result<()> {
     let (sandbox, new) = {
         let state = context.state();
         let sandbox = state.sandboxes.get(container).cloned();
         let new = plugin_difference(&state, sandbox.as_ref(), before);
         (sandbox, new)
     };
-    let (Some(sandbox), false) = (sandbox, new.is_empty()) else {
-        return Ok(false);
+    let Some(sandbox) = sandbox else {
+        return Ok(());
     };
     // After a crash from here on, the next run knows which endpoints it may have to take back.
     context.store_sandbox(container)?;
@@ -42,7 +47,7 @@ pub(crate) async fn join_new(
             join(context, &sandbox, endpoint, plugin).await?;
         }
     }
-    Ok(true)
+    Ok(())
 }
 
 async fn join(

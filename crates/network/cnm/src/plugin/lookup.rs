@@ -9,7 +9,7 @@ use crate::model::Network;
 use crate::plugin_interface::{IpamPlugin, NetworkPlugin, Plugins};
 use crate::state::driver_not_found;
 
-fn plugins(context: &Context, name: &str) -> Result<Arc<dyn Plugins>> {
+pub(super) fn plugins(context: &Context, name: &str) -> Result<Arc<dyn Plugins>> {
     let plugins = context.state().drivers.plugins.clone();
     plugins.ok_or_else(|| driver_not_found(name))
 }

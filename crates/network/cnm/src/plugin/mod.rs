@@ -9,19 +9,20 @@ mod endpoints;
 mod lookup;
 mod networks;
 mod nodes;
+mod replay;
 
 pub use crate::plugin_interface::{
     AddressRequest, Answer, Assigned, GivenPool, IpamPlugin, NetworkPlugin, Node, Plugins,
     PoolRequest, Purpose,
 };
-pub(crate) use addresses::{
-    release_addresses, release_difference, replay_requests, request_addresses,
-};
+pub(crate) use addresses::{release_addresses, release_difference, request_addresses};
 pub(crate) use endpoints::{
-    change_gateway, join_new, leave_removed, needs_gateway_bridge, remove_unfinished,
+    change_gateway, has_new_endpoints, join_new, leave_removed, needs_gateway_bridge,
+    remove_unfinished,
 };
 pub(crate) use lookup::find_driver;
 pub(crate) use networks::{
     create_network, delete_network, release_pools, request_pools, skips_gateway,
 };
 pub(crate) use nodes::follow_nodes;
+pub(crate) use replay::follow_restarts;

@@ -6,7 +6,8 @@ use engine_types::network::IPAMConfig;
 use engine_types::{Error, ErrorKind, Result};
 use ipnet::IpNet;
 
-use super::lookup::{ipam_plugin, network_plugin};
+use super::lookup::network_plugin;
+use super::replay::informed_ipam;
 use crate::context::Context;
 use crate::model::{Network, Pool, Scope};
 use crate::plugin_interface::{AddressRequest, IpamPlugin, PoolRequest, Purpose};
@@ -48,9 +49,10 @@ pub(crate) async fn request_pools(
     network: &mut Network,
     skip_gateway: (bool, bool),
 ) -> Result<()> {
-    let Some(ipam) = ipam_plugin(context, network).await? else {
+    let Some(ipam) = informed_ipam(context, network).await? else {
         return Ok(());
     };
+    let ipam = ipam.plugin;
     network.address_space = ipam.address_space(network.plugin_scope()).await?;
     let configs = network.ipam.config.clone().unwrap_or_default();
     for (v6, enabled, skip) in [
@@ -155,6 +157,11 @@ fn fault(network: &Network, subnet: &IpNet, v6: bool) -> Option<String> {
 
 /// Returns a network's pools to the plugin that gave them.
 pub(crate) async fn release_pools(context: &Context, network: &Network) {
+    return_pools(context, network).await;
+    context.replays.told.lock().remove(&network.id);
+}
+
+async fn return_pools(context: &Context, network: &Network) {
     let given: Vec<_> = network.pools.iter().filter(|p| p.id.is_some()).collect();
     if given.is_empty() {
         return;
@@ -162,18 +169,18 @@ pub(crate) async fn release_pools(context: &Context, network: &Network) {
     let warn = |error: &Error| {
         tracing::warn!(network = %network.name, ipam = %network.ipam.driver, %error, "cannot return an address pool to its plugin");
     };
-    let ipam = match ipam_plugin(context, network).await {
+    let ipam = match informed_ipam(context, network).await {
         Ok(Some(ipam)) => ipam,
         Ok(None) => return,
         Err(error) => return warn(&error),
     };
     for pool in given {
-        let id = pool.id.as_deref().unwrap_or_default();
+        let id = ipam.pool_id(pool);
         let mut released = Ok(());
         for address in pool.gateway.iter().chain(pool.aux.values()) {
-            released = released.and(ipam.release_address(id, *address).await);
+            released = released.and(ipam.plugin.release_address(id, *address).await);
         }
-        if let Err(error) = released.and(ipam.release_pool(id).await) {
+        if let Err(error) = released.and(ipam.plugin.release_pool(id).await) {
             warn(&error);
         }
     }

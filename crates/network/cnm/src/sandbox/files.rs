@@ -192,7 +192,7 @@ fn write_hosts(sandbox: &Sandbox, ours: &str) -> io::Result<()> {
     let last_path = path.with_extension("last");
     let head = format!("{}\n", sandbox.id);
     let last = std::fs::read_to_string(&last_path).unwrap_or_default();
-    let present = read_start(&path, FILE_LIMIT).unwrap_or_default();
+    let present = disk::found(read_start(&path, FILE_LIMIT))?.unwrap_or_default();
     let mut text = ours.to_owned();
     if let Some(last) = last.strip_prefix(&head)
         && present != last.as_bytes()

@@ -7,7 +7,7 @@ use ipam::Addresses;
 use ipnet::IpNet;
 
 use super::State;
-use crate::model::{Endpoint, Sandbox};
+use crate::model::{Endpoint, Network, Sandbox};
 
 /// Addresses of an endpoint, one for each family that its network has.
 pub(crate) struct Allocated {
@@ -107,6 +107,14 @@ impl State {
                 space.release(address.addr());
             }
         }
+    }
+
+    /// Whether an address is taken on the network, or on another one that shares its subnet.
+    pub fn is_address_used(&self, network: &Network, address: IpAddr) -> bool {
+        let mut entries = self.sharing_subnet(network);
+        entries.extend(self.networks.get(&network.id));
+        let mut spaces = entries.into_iter().flat_map(|entry| &entry.addresses);
+        spaces.any(|space| space.is_used(address))
     }
 
     /// Takes the addresses of a stored endpoint again.

@@ -35,24 +35,28 @@ struct Refusal {
 /// Parses the body of an answer with status 200. Like Go's decoder, it ignores what follows the JSON value.
 pub fn parse_answer<T: DeserializeOwned>(body: &[u8]) -> Result<T, AnswerError> {
     let invalid = |e: serde_json::Error| AnswerError::Invalid(e.to_string());
-    let refusal: Refusal = parse_object(body).map_err(invalid)?;
+    let object = first_object(body).map_err(invalid)?;
+    let refusal = Refusal::deserialize(GoJson(&object)).map_err(invalid)?;
     match [refusal.err, refusal.error]
         .into_iter()
         .find(|t| !t.is_empty())
     {
         Some(text) => Err(AnswerError::Refused(readable(&text))),
-        None => parse_object(body).map_err(invalid),
+        None => T::deserialize(GoJson(&object)).map_err(invalid),
     }
 }
 
 /// Parses the JSON object at the start of the text. Arrays are rejected: serde would accept them as structs.
 pub fn parse_object<T: DeserializeOwned>(body: &[u8]) -> Result<T, serde_json::Error> {
+    T::deserialize(GoJson(&first_object(body)?))
+}
+
+fn first_object(body: &[u8]) -> Result<Value, serde_json::Error> {
     let begin = body.iter().find(|b| !b.is_ascii_whitespace());
     if begin.is_some_and(|b| *b != b'{') {
         return Err(serde::de::Error::custom("expected an object"));
     }
-    let value = Value::deserialize(&mut serde_json::Deserializer::from_slice(body))?;
-    T::deserialize(GoJson(&value))
+    Value::deserialize(&mut serde_json::Deserializer::from_slice(body))
 }
 
 /// Reads the error message from the body of an answer with another status: `{"Err": …}` or plain text.

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use cnm::model::Scope;
 use cnm::plugin::Plugins as _;
 use engine_types::ErrorKind;
-use plugin_client::Plugins;
+use plugin_client::{Plugins, requester};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixListener;
+use tokio_util::sync::CancellationToken;
 
 /// Returns the answer to a request with this path, or `None` to never answer.
 type Answers = fn(&str) -> Option<Vec<u8>>;
@@ -138,7 +139,7 @@ async fn errors_name_the_plugin_the_method_and_the_reason() {
                     .concat(),
                 )
             },
-            "plugin \"huge\" gave an invalid answer to Plugin.Activate: the answer cannot be read, or is longer than 1 MiB: length limit exceeded",
+            "the answer of plugin \"huge\" to Plugin.Activate is longer than the limit of 1 MiB",
         ),
         (
             "scope",
@@ -153,7 +154,11 @@ async fn errors_name_the_plugin_the_method_and_the_reason() {
     for (name, answers, expected) in table {
         serve(dir.path(), name, answers);
         let (kind, text) = refusal(&plugins, name).await;
-        assert_eq!((kind, text.as_str()), (ErrorKind::System, expected));
+        let expected_kind = match name {
+            "refuses" | "says" => ErrorKind::Unavailable,
+            _ => ErrorKind::System,
+        };
+        assert_eq!((kind, text.as_str()), (expected_kind, expected));
     }
 }
 
@@ -207,4 +212,87 @@ async fn connections_are_retried_until_the_timeout() {
     };
     assert_eq!(kind, ErrorKind::System);
     assert!(text.ends_with("dead.sock: connection refused"), "{text}");
+}
+
+fn volumes(path: &str) -> Option<Vec<u8>> {
+    match path {
+        "/Plugin.Activate" => reply(200, r#"{"Implements":["VolumeDriver"]}"#),
+        "/VolumeDriver.Create" => None,
+        _ => reply(200, "{}"),
+    }
+}
+
+#[lab::test(full)]
+#[tokio::test]
+async fn a_hanging_plugin_gets_only_its_share_of_calls() {
+    let dir = tempfile::tempdir().unwrap();
+    let asked = serve(dir.path(), "nas", volumes);
+    let plugins = Plugins::new(vec![dir.path().into()]);
+    let driver = plugins.volume_driver("nas").await.unwrap();
+    let has_gone = CancellationToken::new();
+    let mut requests = tokio::task::JoinSet::new();
+    for _ in 0..100 {
+        let driver = driver.clone();
+        let create = async move { driver.create("cache", &Default::default()).await };
+        requests.spawn(requester::serve(has_gone.clone(), create));
+    }
+    has_gone.cancel();
+    for _ in 0..36 {
+        let error = requests.join_next().await.unwrap().unwrap().unwrap_err();
+        assert!(error.message.contains("the client has gone"), "{error}");
+    }
+    assert_eq!(driver.knows("other").await, Ok(false));
+    // The calls that were sent wait for their answers.
+    assert!(requests.try_join_next().is_none());
+    let asked = asked.lock().unwrap();
+    assert_eq!(
+        asked.iter().filter(|path| path.ends_with("Create")).count(),
+        64
+    );
+}
+
+#[lab::test(full)]
+#[tokio::test]
+async fn a_list_of_volumes_is_complete_or_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    serve(dir.path(), "long", |path| {
+        let all = vec![r#"{"Name":"build-0123456789abcdef"}"#; 100_000].join(",");
+        match path {
+            "/VolumeDriver.List" => reply(200, &format!(r#"{{"Volumes":[{all}]}}"#)),
+            _ => volumes(path),
+        }
+    });
+    serve(dir.path(), "endless", |path| match path {
+        "/VolumeDriver.List" => reply(200, &" ".repeat(65 << 20)),
+        _ => volumes(path),
+    });
+    serve(dir.path(), "cut", |path| match path {
+        "/Plugin.Activate" => volumes(path),
+        _ => Some(b"HTTP/1.1 200 X\r\nContent-Length: 99\r\n\r\n{}".to_vec()),
+    });
+    let plugins = Plugins::new(vec![dir.path().into()]);
+    let driver = async |name| plugins.volume_driver(name).await.unwrap();
+    assert_eq!(driver("long").await.list().await.unwrap().len(), 100_000);
+    let error = driver("endless").await.list().await.unwrap_err();
+    assert!(
+        error.message.ends_with("longer than the limit of 64 MiB"),
+        "{error}"
+    );
+    let cut = driver("cut").await;
+    cut.list().await.unwrap_err();
+    cut.get("rows").await.unwrap_err();
+    cut.scope().await.unwrap_err();
+}
+
+#[tokio::test]
+async fn a_plugin_that_refuses_its_activation_may_have_volumes() {
+    let dir = tempfile::tempdir().unwrap();
+    serve(dir.path(), "nas", |_| reply(200, r#"{"Err":"no server"}"#));
+    serve(dir.path(), "web", |_| reply(404, "no such page"));
+    let plugins = Plugins::new(vec![dir.path().into()]);
+    let drivers = plugins.volume_drivers().await.unwrap();
+    assert!(
+        matches!(&drivers[..], [(name, Err(_))] if name == "nas"),
+        "{drivers:?}"
+    );
 }
