@@ -56,6 +56,8 @@ fn a_database_stays_with_its_volume_or_says_that_it_has_left() {
     says("stays", "waits for its volumes on node h2");
     wait_for_replicas(10, &h1, "stays", "0/1");
     says("moves", "moved without its volumes, which are on node h2");
+    let listed = h1.sh(&format!("{} swarm volumes", binary().display()));
+    assert!(listed.stderr.contains("h2 has not listed"), "{listed:?}");
     // The CLI rounds --until down to a whole second.
     crate::common::wait_until(10, "the move is among the events", || {
         h1.ok("docker events --since 1h --until 0s -f event=move")

@@ -1,6 +1,7 @@
 //! `pontoon swarm volumes` and `release`, and the search for a service's data when it is deployed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -155,9 +156,12 @@ impl Cluster {
         }
         copies.extend(image_volume_copies(&view, &unnamed));
         copies.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
-        let silent = view.nodes.keys().filter(|node| !listed.contains_key(*node));
-        let warning = |node: &String| {
-            let name = homes::node_name(&view, node);
+        let silent = view
+            .nodes
+            .values()
+            .filter(|node| !listed.contains_key(&node.id));
+        let warning = |node: &Arc<pb::Node>| {
+            let name = homes::node_name(&view, &node.id);
             format!("node {name} has not listed its volumes: only those on record are shown")
         };
         Ok((copies, silent.map(warning).collect()))
