@@ -42,7 +42,7 @@ fn page() -> String {
     blocks.extend([
         "## Options and labels".into(),
         "Pontoon adds these to Docker's options and labels. The first of \
-         several values is the default."
+         several values is the default. A request that adds a mistyped key is refused."
             .into(),
         table(["Name", "Where", "Values", "Effect"], options),
         "## Ports".into(),
