@@ -40,9 +40,13 @@ async fn list(State(api): State<Api>, nodes: Nodes, naming: Naming, params: Para
     let mut filters = params.filters()?;
     let selected = listing::select(&api, &mut filters)?;
     let target = format!("/volumes?{}", filters_parameter(&filters));
-    let (parts, warnings) = listing::gather(&nodes, selected, &target).await?;
+    let (parts, mut warnings) = listing::gather(&nodes, selected, &target).await?;
     let mut volumes = Vec::new();
     for (node, mut part) in parts {
+        for warning in part["Warnings"].as_array().into_iter().flatten() {
+            let text = warning.as_str().unwrap_or_default();
+            warnings.0.push(format!("node {}: {text}", node.name));
+        }
         for volume in items(&mut part, "/Volumes") {
             let has_short_name = take_label(volume, MOVABLE).is_some();
             if !has_short_name || naming != Naming::AsCreated {

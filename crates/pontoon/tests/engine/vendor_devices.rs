@@ -45,9 +45,12 @@ fn containers_get_what_a_device_needs() {
         h1.ok("docker info -f '{{.CDISpecDirs}}'"),
         format!("[{dir}]")
     );
+    let warnings = h1.ok("docker info -f '{{.Warnings}}'");
+    assert!(warnings.contains("broken.json"), "{warnings}");
     let mut rows = Differences::default();
     let unknown = format!(
-        "CDI device injection failed: unresolvable CDI devices example.com/sensor=side: no file in {dir} describes them"
+        "CDI device injection failed: unresolvable CDI devices example.com/sensor=side: no valid file in {dir} describes them; \
+         cannot read the CDI file {dir}/broken.json: invalid JSON: unexpected EOF"
     );
     for (options, command, expected) in [
         (

@@ -177,7 +177,8 @@ fn requests_that_wait_for_a_hanging_plugin_hold_up_nobody_and_end_with_their_cli
     let anonymous = json!({"Type": "volume", "Target": "/own"});
     let shared = json!({"Type": "volume", "Target": "/cache", "Source": "cache", "VolumeOptions": {"DriverConfig": {"Name": plugin.name}}});
     let create = |mounts| {
-        let body = json!({"Image": "busybox", "HostConfig": {"Mounts": mounts}}).to_string();
+        let body = json!({"Image": "busybox", "Cmd": ["true"], "HostConfig": {"Mounts": mounts}})
+            .to_string();
         let head =
             "POST /containers/create HTTP/1.1\r\nHost: engine\r\nContent-Type: application/json";
         let mut client = UnixStream::connect(&socket).unwrap();

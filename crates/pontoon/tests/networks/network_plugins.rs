@@ -392,7 +392,7 @@ fn invalid_plugin_answers_are_reported_and_leave_nothing() {
         (
             "NetworkDriver.Join",
             FakeAnswer::Raw(huge),
-            "longer than 1 MiB",
+            "longer than the limit of 1 MiB",
         ),
         (
             "NetworkDriver.Join",

@@ -51,17 +51,35 @@ impl Volumes {
         plugin.remove(name).await
     }
 
+    /// Asks all volume plugins at once. The questions run to their short time limits even if the request ends, because only that
+    /// shows which plugins hang, and later requests hardly wait for those.
+    async fn ask_all<T: Send + 'static, F: Future<Output = Result<T>> + Send>(
+        &self,
+        ask: impl Fn(VolumeDriver) -> F + Send + Sync + 'static,
+    ) -> Result<Vec<(String, Result<T>)>> {
+        let plugins = self.plugins.clone();
+        let task = boxed::spawn(async move {
+            let mut questions = Vec::new();
+            for (plugin, driver) in plugins.volume_drivers().await? {
+                let question = driver.map(&ask);
+                questions.push(async move { (plugin, async { question?.await }.await) });
+            }
+            Ok(join_all(questions).await)
+        });
+        unless_gone(task).await?.map_err(Error::system)?
+    }
+
     /// Finds the plugin that knows a volume of this name. For one that does not answer, its last list counts. If that lacks
     /// the name, the search fails, because another host may have created the volume since.
     pub(super) async fn find_plugin(self: &Arc<Self>, name: &str) -> Result<Option<String>> {
-        let all = self.plugins.volume_drivers().await?.into_iter();
-        let asked = all.map(async |(plugin, driver)| {
-            let answer = async { driver?.knows(name).await };
-            (plugin, answer.await)
-        });
+        let wanted = name.to_owned();
+        let knows = move |driver: VolumeDriver| {
+            let name = wanted.clone();
+            async move { driver.knows(&name).await }
+        };
+        let mut answers = self.ask_all(knows).await?;
         let mut lacking = Vec::new();
         let mut doubt = None;
-        let mut answers = join_all(asked).await;
         // A host's plugin that has yet to start after a boot is known only by the volumes that were used here.
         for (volume, plugin) in self.on_disk(Self::recorded_plugins).await? {
             let plugin = self.full_name(&plugin);
@@ -129,19 +147,13 @@ impl Volumes {
     pub(super) async fn all_of_plugins(self: &Arc<Self>) -> Result<Listing> {
         let mut all = Listing::default();
         let asked = self.listed.lock().now();
-        let drivers = self.plugins.volume_drivers().await.unwrap_or_else(|error| {
+        let list =
+            |driver: VolumeDriver| async move { Ok((driver.list().await?, driver.scope().await?)) };
+        let lists = self.ask_all(list).await.unwrap_or_else(|error| {
             all.warnings
                 .push(format!("cannot list the volumes of plugins: {error}"));
             Vec::new()
         });
-        let lists = drivers.into_iter().map(async |(name, driver)| {
-            let listed = async {
-                let driver = driver?;
-                Ok::<_, Error>((driver.list().await?, driver.scope().await?))
-            };
-            (name, listed.await)
-        });
-        let lists = join_all(lists).await;
         self.on_disk(move |volumes| {
             let mut unasked = BTreeSet::from_iter(
                 volumes

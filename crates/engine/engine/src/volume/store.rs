@@ -311,11 +311,11 @@ impl Volumes {
     pub fn recorded_plugins(&self) -> Result<BTreeMap<String, String>> {
         let mut plugins = BTreeMap::new();
         for name in self.folders()? {
-            let folder = self.dir.join(&name);
-            // Only the folders of local volumes lead to other disks, whose failure must not hold up the plugins.
-            if folder.is_symlink() || self.is_local(&name) == Ok(true) {
+            // Only the folders of local volumes lead to other disks, whose failure must not hold up other volumes.
+            if self.is_local(&name) != Ok(false) {
                 continue;
             }
+            let folder = self.dir.join(&name);
             let driver = disk::found(std::fs::read_to_string(folder.join(DRIVER)));
             if let Some(driver) = driver.doing(format!("read the driver of volume {name}"))? {
                 plugins.insert(name, driver);
