@@ -50,10 +50,14 @@ impl Kind {
 pub struct Holdings {
     pub containers: Vec<container::Summary>,
     pub volumes: Vec<String>,
-    /// A plugin has not answered, so the volumes that were seen before may still exist.
+    pub plugin_volumes: Vec<String>,
+    /// A plugin has not answered, so the plugins' volumes that were seen before may still exist.
     pub may_lack_volumes: bool,
     pub networks: Vec<network::Inspect>,
 }
+
+/// The value of a plugin's volume.
+const OF_PLUGIN: &str = "plugin";
 
 impl Holdings {
     /// Returns the entries that replace the `stored` ones at this version of the store.
@@ -107,8 +111,13 @@ impl Holdings {
                 .into_iter()
                 .map(|network| (format!("network/{}", network.id), network.name)),
         );
+        for name in &self.plugin_volumes {
+            held.insert(format!("volume/{name}"), OF_PLUGIN.into());
+        }
         if self.may_lack_volumes {
-            held.extend(entries.extract_if(.., |key, _| key.starts_with("volume/")));
+            held.extend(entries.extract_if(.., |key, value| {
+                key.starts_with("volume/") && value == OF_PLUGIN
+            }));
         }
 
         entries.retain(|key, _| {

@@ -268,15 +268,16 @@ fn a_request_reads_back_as_it_was_sent() {
 }
 
 #[test]
-fn an_incomplete_listing_removes_no_volume_from_the_index() {
+fn an_incomplete_listing_removes_no_plugins_volume_from_the_index() {
     let listing = |name: &str, may_lack_volumes| Holdings {
-        volumes: vec![name.into()],
+        volumes: vec![format!("local-{name}")],
+        plugin_volumes: vec![name.into()],
         may_lack_volumes,
         ..Holdings::default()
     };
     let first = listing("a", false).entries(None, 1);
     let second = listing("b", true).entries(Some(&first), 2);
-    assert!(second.keys().eq(["volume/a", "volume/b"]));
+    assert!(second.keys().eq(["volume/a", "volume/b", "volume/local-b"]));
     let third = listing("b", false).entries(Some(&second), 3);
-    assert!(third.keys().eq(["volume/b"]));
+    assert!(third.keys().eq(["volume/b", "volume/local-b"]));
 }

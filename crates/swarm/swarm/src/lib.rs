@@ -49,7 +49,7 @@ pub mod records;
 mod replica;
 mod rpc;
 mod scheduler;
-mod task_budget;
+pub mod task_budget;
 pub mod template;
 #[cfg(test)]
 mod testing;

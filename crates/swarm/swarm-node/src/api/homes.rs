@@ -18,6 +18,7 @@ use super::lookup::{Named as _, find};
 use crate::data::ImageVolume;
 use crate::errors;
 use crate::node::Cluster;
+use crate::remote::LONG_WAIT;
 use crate::tasks::Question;
 
 /// How long a node may take to say which volumes it has.
@@ -59,7 +60,7 @@ impl Cluster {
                 places: sought.keys().cloned().collect(),
                 wants_digests: view.nodes.len() > 1,
             };
-            let findings = self.ask_ready_nodes(&view, &question).await?;
+            let findings = self.ask_ready_nodes(&view, &question, NODE_TIMEOUT).await?;
             let adopt = |view: &State| homes::adopt(view, spec, &findings).map_err(Error::system);
             let (changes, losses) = adopt(&view)?;
             warnings.extend(losses);
@@ -79,6 +80,7 @@ impl Cluster {
         &self,
         view: &State,
         question: &Question,
+        timeout: Duration,
     ) -> Result<BTreeMap<String, T>> {
         // A new leader has yet to hear from the unknown ones.
         let is_up = |status: &pb::NodeStatus| {
@@ -89,7 +91,7 @@ impl Cluster {
             .values()
             .filter(|node| node.status.as_ref().is_some_and(is_up));
         let nodes = nodes.map(|node| node.id.clone()).collect();
-        let answers = self.ask(nodes, question, NODE_TIMEOUT).await?.into_iter();
+        let answers = self.ask(nodes, question, timeout).await?.into_iter();
         Ok(answers
             .filter_map(|(node, answer)| Some((node, answer.ok()?)))
             .collect())
@@ -109,15 +111,26 @@ impl Cluster {
             places: places.into_iter().collect(),
             wants_digests: false,
         };
+        let timeout = if required.is_empty() {
+            NODE_TIMEOUT
+        } else {
+            LONG_WAIT
+        };
         let (listed, findings, unnamed) = tokio::try_join!(
             self.ask_ready_nodes::<BTreeMap<Place, bool>>(
                 &view,
-                &Question::Volumes { names: None }
+                &Question::Volumes { names: None },
+                timeout
             ),
-            self.ask_ready_nodes::<NodeFindings>(&view, &about_places),
-            self.ask_ready_nodes::<Vec<(ImageVolume, bool)>>(&view, &Question::AllImageVolumes),
+            self.ask_ready_nodes::<NodeFindings>(&view, &about_places, timeout),
+            self.ask_ready_nodes::<Vec<(ImageVolume, bool)>>(
+                &view,
+                &Question::AllImageVolumes,
+                timeout
+            ),
         )?;
-        if let Some(silent) = required.iter().find(|node| !listed.contains_key(*node)) {
+        let is_silent = |node: &String| !listed.contains_key(node) || !unnamed.contains_key(node);
+        if let Some(silent) = required.iter().find(|node| is_silent(node)) {
             let name = homes::node_name(&view, silent);
             return Err(Error::unavailable(format!(
                 "node {name} has not listed its volumes in time"

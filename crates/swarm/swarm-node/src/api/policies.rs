@@ -10,6 +10,7 @@ use raft_store::State;
 use swarm_wire::pb;
 
 use super::lookup::Named as _;
+use crate::labels::publish::check_label_ports;
 use crate::node::Cluster;
 use crate::tasks::Question;
 
@@ -61,6 +62,7 @@ impl Cluster {
             .into_iter()
             .partition(|mistake| known.contains(mistake));
         policy::refuse(&new)?;
+        check_label_ports(spec, former)?;
         own_labels::check(keys(spec).keys(), &former.map_or_default(keys))?;
         let find = |name: &str| {
             let service = view

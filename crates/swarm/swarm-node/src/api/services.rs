@@ -6,6 +6,7 @@ use engine_types::reference::is_exact;
 use engine_types::{Error, ErrorKind, Filters, Result, swarm as api};
 use raft_store::{Kind, State};
 use swarm::homes;
+use swarm::task_budget::{Demand, PER_SERVICE};
 use swarm_wire::pb;
 
 use super::lookup::{Named as _, find, matches};
@@ -139,6 +140,13 @@ impl Cluster {
             );
             more.extend(self.look_for_volumes(&spec).await?);
             more.extend(self.closed_port_warnings(&spec).await);
+            if Demand::of(&self.manager()?.view(), &spec).exceeds(PER_SERVICE) {
+                more.push(format!(
+                    "The service still asks for more than {} tasks or {} MiB, so it gets no further tasks: scale it down.",
+                    PER_SERVICE.tasks,
+                    PER_SERVICE.bytes >> 20
+                ));
+            }
             add_warnings(&mut warnings, more);
         }
         self.control()?

@@ -6,7 +6,7 @@
 //!   pontoon.publish.8080.proxy=v2             tasks receive the client's address in a PROXY header (v1 or v2, TCP only)
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use engine_types::{Error, Result};
@@ -72,6 +72,31 @@ impl PublishOptions {
         }
         Ok(())
     }
+}
+
+/// Refuses a new label for a port that the service does not publish: a mistyped number would leave the right port open.
+pub fn check_label_ports(spec: &pb::ServiceSpec, former: Option<&pb::ServiceSpec>) -> Result<()> {
+    let ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+    let published = BTreeSet::from_iter(ports.map(|port| port.published_port));
+    // The label may be for a port that comes later, or that the managers choose.
+    if published.first().is_none_or(|port| *port == 0) {
+        return Ok(());
+    }
+    let stored = former.and_then(|former| former.annotations.as_ref());
+    for label in spec.annotations.iter().flat_map(|own| own.labels.keys()) {
+        let is_stored = stored.is_some_and(|stored| stored.labels.contains_key(label));
+        if let Some((port, _)) = label
+            .strip_prefix(PREFIX)
+            .and_then(|rest| rest.split_once('.'))
+            && port.parse().is_ok_and(|port| !published.contains(&port))
+            && !is_stored
+        {
+            return Err(Error::invalid(format!(
+                "label {label} has no effect, because the service does not publish port {port}: name a published port, or add it in the same update"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn is_tcp(port: &pb::PortConfig) -> bool {

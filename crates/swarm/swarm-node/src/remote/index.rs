@@ -112,14 +112,19 @@ async fn holdings(nodes: &NodeClient, node: &NodeEngine) -> Result<Holdings> {
         nodes.ask(&node.id, Method::GET, &local_networks),
     )?;
     let may_lack_volumes = listed.warnings.is_some_and(|warnings| !warnings.is_empty());
-    let volumes = listed
-        .volumes
-        .into_iter()
-        .map(|volume| volume.name)
-        .collect();
+    let mut volumes = Vec::new();
+    let mut plugin_volumes = Vec::new();
+    for volume in listed.volumes {
+        if volume.driver == "local" {
+            volumes.push(volume.name);
+        } else {
+            plugin_volumes.push(volume.name);
+        }
+    }
     Ok(Holdings {
         containers,
         volumes,
+        plugin_volumes,
         may_lack_volumes,
         networks,
     })

@@ -243,7 +243,13 @@ impl TaskData {
                 continue;
             }
             match self.context.engine.volume_remove(&volume.name, false).await {
-                Err(error) if !matches!(error.kind, ErrorKind::Conflict | ErrorKind::NotFound) => {
+                // A plugin that is stopped must not keep the task from ending.
+                Err(error)
+                    if !matches!(
+                        error.kind,
+                        ErrorKind::Conflict | ErrorKind::NotFound | ErrorKind::Unavailable
+                    ) =>
+                {
                     return Err(error);
                 }
                 _ => {}

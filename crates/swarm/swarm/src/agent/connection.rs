@@ -57,7 +57,9 @@ pub(super) async fn run(agent: &Shared) {
             continue;
         }
         if registered {
-            backoff.reset();
+            if !session::sessions_fail(agent) {
+                backoff.reset();
+            }
             left = 0;
             heartbeats_of_original = None;
         } else if ended.code() == Code::AlreadyExists {

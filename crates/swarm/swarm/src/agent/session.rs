@@ -69,11 +69,10 @@ pub(super) async fn run(
         Ok((session, stream)) => {
             *registered = true;
             *id = session.id.clone();
+            // The session counts as failed until it has exchanged tasks and states.
+            agent.failed_sessions.fetch_add(1, Ordering::Relaxed);
             let ended = session.run(stream).await;
             agent.channel.send_replace(None);
-            if ended.code() != Code::Ok {
-                agent.failed_sessions.fetch_add(1, Ordering::Relaxed);
-            }
             ended
         }
         Err(status) => status,
@@ -140,6 +139,10 @@ async fn open<'a>(
     Ok((session, stream))
 }
 
+pub(super) fn sessions_fail(agent: &Shared) -> bool {
+    agent.failed_sessions.load(Ordering::Relaxed) >= MAX_FAILED_SESSIONS
+}
+
 async fn request(
     agent: &Shared,
     id: &str,
@@ -161,7 +164,7 @@ async fn request(
         directory_digest: agent.local_directory().digest(),
         reports_readiness: true,
         claims: claims.next().unwrap_or_default(),
-        sessions_fail: agent.failed_sessions.load(Ordering::Relaxed) >= MAX_FAILED_SESSIONS,
+        sessions_fail: sessions_fail(agent),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Refuses a request that makes an object too large to store or to deliver, or asks for too many tasks.
 //!
-//! What is stored beyond a limit already can still be updated, as long as it does not grow.
+//! What is stored beyond a limit already can still be updated, as long as it hardly grows.
 
 use prost::Message;
 use raft_store::limits::MAX_ENTRY;
@@ -91,7 +91,12 @@ fn check_service(
     let new_size = task_size(state, new);
     let max_task = 2 * max_spec(tx.max_entry());
     check_size("a task with its networks", old_size, new_size, max_task)?;
-    check_count("replicas", had.tasks, wanted.tasks, PER_SERVICE.tasks)?;
+    let tasks = if concurrency(new) > 0 {
+        "completions"
+    } else {
+        "replicas"
+    };
+    check_count(tasks, had.tasks, wanted.tasks, PER_SERVICE.tasks)?;
     check_count(
         "concurrent tasks",
         concurrency(old),

@@ -21,9 +21,11 @@ use super::raft_service::RaftService;
 use super::watch_service::WatchService;
 use crate::ca::Identity;
 use crate::engine_stream::Engines;
-use crate::limits::MAX_FROM_MANAGER;
 use crate::replica::access::{self, MANAGERS};
 use crate::replica::grpc_store::ClusterStore;
+
+/// Far more than an entry of any release, or a part of a snapshot.
+const MAX_RAFT_MESSAGE: usize = 64 << 20;
 
 pub(super) struct Server {
     pub engines: Engines,
@@ -50,8 +52,7 @@ impl Server {
             cluster: cluster.clone(),
             identity: identity.clone(),
         };
-        // An entry that is in the log has to arrive, whoever has accepted it.
-        let raft = RaftServer::new(raft).max_decoding_message_size(MAX_FROM_MANAGER);
+        let raft = RaftServer::new(raft).max_decoding_message_size(MAX_RAFT_MESSAGE);
         let raft = InterceptedService::new(raft, members.clone());
         let watch = WatchServer::with_interceptor(WatchService(cluster.store.clone()), managers);
         let services = Routes::new(HealthServer::with_interceptor(Health, members))

@@ -150,7 +150,7 @@ impl Scheduler {
             let Some(task) = state.tasks.get(&id).filter(|task| is_pending(task)) else {
                 continue;
             };
-            if self.defers(pass, task) {
+            if self.defer_if_full(pass, task) {
                 continue;
             }
             tried.push(id);
@@ -173,7 +173,7 @@ impl Scheduler {
             tasks.sort_by_key(|task| (task.slot, &task.id));
             let mut free = Vec::new();
             for task in tasks {
-                if self.defers(pass, task) {
+                if self.defer_if_full(pass, task) {
                     continue;
                 }
                 if !homes::has_data(task) {
@@ -205,7 +205,7 @@ impl Scheduler {
     }
 
     /// Leaves a task for the next pass if the batch is full.
-    fn defers(&mut self, pass: &Pass, task: &pb::Task) -> bool {
+    fn defer_if_full(&mut self, pass: &Pass, task: &pb::Task) -> bool {
         if pass.is_full() {
             self.pending.insert(task.id.clone());
         }
@@ -310,7 +310,7 @@ impl Scheduler {
                 let refusals: Vec<_> = nodes.iter().filter_map(|node| refusal(node)).collect();
                 let reason = filter::no_suitable_node(&refusals);
                 for task in &tasks[n..] {
-                    if !self.defers(pass, task) {
+                    if !self.defer_if_full(pass, task) {
                         pass.set_error(&task.id, &reason)?;
                         self.unschedulable.insert(task.id.clone());
                     }

@@ -95,7 +95,7 @@ async fn an_error_longer_than_a_message_is_reported_by_its_ends() {
 async fn a_node_is_not_ready_while_it_cannot_report() {
     let (swarm, node) = swarm_with_node().await;
     swarm.create(task("unreportable", node.id())).await;
-    let stored = swarm.until_node(node.id(), NodeState::Disconnected).await;
+    let stored = swarm.until_node(node.id(), NodeState::Unknown).await;
     let message = &stored.status.as_ref().unwrap().message;
     assert!(message.contains("report their states"), "{message}");
     swarm.remove(Kind::Task, "unreportable").await;

@@ -28,21 +28,29 @@ pub(crate) fn mark_nodes_unknown(tx: &mut Tx) -> Result<(), Error> {
     Ok(())
 }
 
-/// Marks a node as READY, with the address that it calls from and its new description.
+/// Marks a node as READY, with the address that it calls from and its new description. If its sessions fail, it is UNKNOWN: it
+/// gets no new tasks, and keeps all that it has, because it may have started them.
 pub fn mark_ready(
     tx: &mut Tx,
     node_id: &str,
     addr: IpAddr,
     description: Option<&pb::NodeDescription>,
+    sessions_fail: bool,
 ) -> Result<(), Status> {
     let stored = tx.state().nodes.get(node_id).cloned();
     let stored = stored.ok_or_else(|| Status::not_found("node not found"))?;
     let mut node = pb::Node::clone(&stored);
     node.description =
         admit(tx.state(), &node, description).map_err(Status::failed_precondition)?;
+    let (state, message) = if sessions_fail {
+        let message = "the node cannot get its tasks or report their states: see its daemon's log";
+        (State::Unknown, message)
+    } else {
+        (State::Ready, "")
+    };
     node.status = Some(pb::NodeStatus {
-        state: State::Ready.into(),
-        message: String::new(),
+        state: state.into(),
+        message: message.into(),
         addr: addr.to_string(),
     });
     encryption::set_wait_label(tx.state(), &mut node);

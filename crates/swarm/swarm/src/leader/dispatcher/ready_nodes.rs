@@ -4,14 +4,13 @@ use std::net::IpAddr;
 
 use raft_store::Tx;
 use swarm_wire::pb;
-use swarm_wire::pb::node_status::State;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use super::assignment_stream::dispatcher_stopped;
-use super::node_status::{mark_ready, set_status};
+use super::node_status::mark_ready;
 use crate::leader::background::Background;
-use crate::replica::grpc_store::{ClusterStore, store_status};
+use crate::replica::grpc_store::ClusterStore;
 
 /// Number of nodes that one transaction stores at most.
 const BATCH: usize = 200;
@@ -21,19 +20,13 @@ pub struct ReadyNode {
     pub id: String,
     pub addr: IpAddr,
     pub description: Option<pb::NodeDescription>,
-    /// The node keeps its tasks then, but gets no new ones.
     pub sessions_fail: bool,
 }
 
 impl ReadyNode {
     fn store(&self, tx: &mut Tx) -> Result<(), Status> {
-        mark_ready(tx, &self.id, self.addr, self.description.as_ref())?;
-        if self.sessions_fail {
-            let message =
-                "the node cannot get its tasks or report their states: see its daemon's log";
-            set_status(tx, &self.id, State::Disconnected, message).map_err(store_status)?;
-        }
-        Ok(())
+        let description = self.description.as_ref();
+        mark_ready(tx, &self.id, self.addr, description, self.sessions_fail)
     }
 }
 

@@ -108,11 +108,12 @@ async fn store_all(
     mut reports: &[TaskStatusUpdate],
 ) -> Vec<TaskStatusUpdate> {
     let mut failed = Vec::new();
+    let mut limit = BATCH;
     while !reports.is_empty() {
-        let mut count = reports.len().min(BATCH);
+        let mut count = reports.len().min(limit);
         let stored = store.update(|tx: &mut Tx| {
             let now = SystemTime::now();
-            for (index, report) in reports.iter().enumerate().take(BATCH) {
+            for (index, report) in reports.iter().enumerate().take(limit) {
                 if tx.bytes() >= BATCH_BYTES {
                     count = index;
                     break;
@@ -122,6 +123,12 @@ async fn store_all(
             Ok::<_, raft_store::Error>(())
         });
         let stored = stored.await;
+        // One task that is too large for the store must not hold back the others.
+        if count > 1 && matches!(stored, Err(raft_store::Error::Refused(_))) {
+            limit = count / 2;
+            continue;
+        }
+        limit = BATCH.min(limit * 2);
         let (batch, rest) = reports.split_at(count);
         reports = rest;
         if let Err(error) = stored {

@@ -212,7 +212,8 @@ impl Leader {
             Job::MarkNodesUnknown => node_status::mark_nodes_unknown(tx),
             Job::OpenSession { agent, .. } => {
                 let address = std::net::IpAddr::from([192, 0, 2, *agent as u8]);
-                let ready = node_status::mark_ready(tx, &agent::node_id(*agent), address, None);
+                let ready =
+                    node_status::mark_ready(tx, &agent::node_id(*agent), address, None, false);
                 ready.map_err(|_| Error::NotFound)
             }
             Job::StoreStates(updates) => {
