@@ -21,7 +21,7 @@ use crate::encrypted_tunnel::EncryptedTunnel;
 use crate::events::Events;
 use crate::ingress::Ingress;
 use crate::locks::{NetworkLock, NetworkLocks, PerId};
-use crate::model::{Network, Scope};
+use crate::model::{Network, Sandbox, Scope};
 use crate::policies::Policies;
 use crate::replays::Replays;
 use crate::resolver_client::ResolverClient;
@@ -49,6 +49,8 @@ pub(crate) struct Context {
     pub events: Events,
     pub policies: Policies,
     pub replays: Replays,
+    /// Removed sandboxes of which plugins have yet to learn, by container. `None` once the daemon has started.
+    pub postponed: Mutex<Option<BTreeMap<String, Sandbox>>>,
     pub resolvers: ResolverClient,
     pub ingress: Ingress,
     /// By the scope of the networks that they manage.
@@ -111,6 +113,7 @@ impl Context {
         Self {
             policies: Policies::new(config.flows),
             replays: Replays::default(),
+            postponed: Mutex::new((!state.sandboxes.is_empty()).then(BTreeMap::new)),
             resolvers,
             ingress: Ingress::new(config.proxy_relay.clone()),
             config,

@@ -297,10 +297,12 @@ impl Client {
             .header(CONTENT_TYPE, MIME)
             .body(Full::new(body))
             .map_err(|e| interrupted(&e))?;
-        let answer = sender
-            .send_request(request)
-            .await
-            .map_err(|e| interrupted(&e))?;
+        let answer = sender.send_request(request).await.map_err(|error| {
+            if error.is_parse() {
+                return self.invalid_answer(method, &error);
+            }
+            interrupted(&error)
+        })?;
         let status = answer.status();
         let limit = if method == LIST_METHOD {
             MAX_LIST

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::address::Address;
-use crate::client::{Client, DEFAULT_TIMEOUT};
+use crate::client::{CallError, Client, DEFAULT_TIMEOUT};
 use crate::discovery::{PluginSpec, SocketId, find, names};
 use crate::ipam::IpamDriver;
 use crate::log::LogDriver;
@@ -113,7 +113,7 @@ impl Plugins {
         all.values().find(|plugin| plugin.is_called(name)).cloned()
     }
 
-    /// The warnings of `docker info` about managed plugins that should run and do not.
+    /// The warnings of `docker info` about managed plugins that should run and do not, and about plugins that hang.
     pub fn warnings(&self) -> Vec<String> {
         let all = self.managed.borrow();
         let warnings = all.values().filter_map(|plugin| match &plugin.state {
@@ -123,7 +123,16 @@ impl Plugins {
             )),
             _ => None,
         });
-        warnings.collect()
+        let mut warnings = Vec::from_iter(warnings);
+        drop(all);
+        for (name, plugin) in &*self.active.lock() {
+            if plugin.client.hangs() {
+                warnings.push(format!(
+                    "WARNING: plugin {name} has not answered its last call"
+                ));
+            }
+        }
+        warnings
     }
 
     /// Whether a plugin of this name runs on the host, or has a specification file there.
@@ -168,8 +177,15 @@ impl Plugins {
 
     /// Activates a plugin of the host if it listens. Returns an error if it is unknown what the plugin is.
     async fn scan(&self, name: &str) -> Option<Result<ActivePlugin>> {
-        let spec = find(&self.dirs, name).ok()??;
-        let client = Client::new(name, &spec, self.timeout).ok()?;
+        let unreadable = |why| Some(Err(Error::unavailable(format!("its specification: {why}"))));
+        let spec = match find(&self.dirs, name) {
+            Ok(spec) => spec?,
+            Err(why) => return unreadable(why),
+        };
+        let client = match Client::new(name, &spec, self.timeout) {
+            Ok(client) => client,
+            Err(why) => return unreadable(why),
+        };
         let was_silent = self.silent.lock().contains(name);
         let limit = if was_silent { WHILE_HANGING } else { SCAN };
         let activated = tokio::time::timeout(limit, async {
@@ -277,10 +293,11 @@ impl Plugins {
             Source::Host(spec, _) => {
                 let client = connect(spec, self.timeout)?;
                 let manifest: Manifest = match client.call("Plugin.Activate", &()).await {
+                    Ok(manifest) => manifest,
+                    Err(error @ CallError::InvalidAnswer { .. }) => return Err(error.into()),
                     Err(error) if error.is_unknown_method() => return Err(error.into()),
-                    answer => {
-                        answer.map_err(|error| error.with_refusal_as(ErrorKind::Unavailable))?
-                    }
+                    // It may be any kind of plugin.
+                    Err(error) => return Err(Error::unavailable(error)),
                 };
                 let kinds = manifest
                     .implements

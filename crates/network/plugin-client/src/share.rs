@@ -42,7 +42,8 @@ impl Effect {
 
 #[derive(Debug)]
 pub(crate) struct Share {
-    changes: Semaphore,
+    creations: Semaphore,
+    removals: Semaphore,
     questions: Semaphore,
     lists: Semaphore,
     /// Held while a long answer is parsed, which takes several times its size.
@@ -52,7 +53,8 @@ pub(crate) struct Share {
 impl Share {
     pub fn new() -> Self {
         Self {
-            changes: Semaphore::new(MAX_CHANGES),
+            creations: Semaphore::new(MAX_CHANGES),
+            removals: Semaphore::new(MAX_CHANGES),
             questions: Semaphore::new(MAX_QUESTIONS),
             lists: Semaphore::new(MAX_LISTS),
             parsing: tokio::sync::Mutex::default(),
@@ -64,7 +66,8 @@ impl Share {
         match effect {
             Effect::List => (&self.lists, MAX_LISTS),
             Effect::Question => (&self.questions, MAX_QUESTIONS),
-            Effect::Begin | Effect::Finish => (&self.changes, MAX_CHANGES),
+            Effect::Begin => (&self.creations, MAX_CHANGES),
+            Effect::Finish => (&self.removals, MAX_CHANGES),
         }
     }
 }

@@ -721,3 +721,83 @@ fn a_restarted_ipam_plugin_learns_the_addresses_in_use_and_none_is_released() {
     drop(plugin);
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_pools_new_id_outlasts_the_daemon() {
+    if skip_on_docker("dockerd tells a restarted plugin nothing") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (lab, h1) = lab_with_plugins(&dir);
+    let plugin = Plugin::start(&h1, &plugin_dir(&dir), "ref");
+    h1.ok(&format!(
+        "docker network create --ipam-driver {} --subnet 10.78.3.0/24 front",
+        plugin.name
+    ));
+    drop(plugin);
+    let plugin = Plugin::start(&h1, &plugin_dir(&dir), "ref");
+    let answer = |method, body| plugin.fake(method, FakeAnswer::Json(body));
+    answer(
+        "IpamDriver.RequestPool",
+        json!({"PoolID": "new", "Pool": "10.78.3.0/24"}),
+    );
+    answer(
+        "IpamDriver.RequestAddress",
+        json!({"Address": "10.78.3.7/24"}),
+    );
+    answer("IpamDriver.ReleaseAddress", json!({}));
+    answer("IpamDriver.ReleasePool", json!({}));
+    h1.ok("docker run --rm --network front busybox true");
+
+    answer("IpamDriver.RequestPool", json!({"Error": "pool exists"}));
+    h1.restart_daemon().unwrap();
+    h1.ok("docker run --rm --network front busybox true");
+    let calls = plugin.calls();
+    let requests = bodies(&calls, "IpamDriver.RequestAddress");
+    assert!(requests.len() >= 2);
+    assert!(
+        requests.iter().all(|body| body["PoolID"] == "new"),
+        "{requests:?}"
+    );
+    h1.ok("docker network rm front");
+    drop(plugin);
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_hanging_plugin_does_not_hold_up_the_daemons_start() {
+    if skip_on_docker("dockerd waits for the plugin") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (lab, h1) = lab_with_plugins(&dir);
+    let plugin = Plugin::start(&h1, &plugin_dir(&dir), "ref");
+    h1.ok(&format!(
+        "docker network create --ipam-driver {} --subnet 10.78.3.0/24 front",
+        plugin.name
+    ));
+    for name in ["c1", "c2", "c3"] {
+        run(&h1, name, "--network front");
+    }
+    let pids = h1.ok("docker inspect -f '{{.State.Pid}}' c1 c2 c3 | xargs");
+    h1.kill_daemon().unwrap();
+    h1.ok(&format!(
+        "kill -9 {pids}; for pid in {pids}; do while [ -e /proc/$pid ]; do sleep 0.1; done; done"
+    ));
+    plugin.fake("IpamDriver.ReleaseAddress", FakeAnswer::Hang);
+    h1.start_daemon().unwrap();
+    h1.ok("docker run --rm busybox true");
+    // No call has run into its time limit yet.
+    let log = std::fs::read_to_string(h1.log()).unwrap();
+    assert!(!log.contains("cannot return an address"), "{log}");
+    let calls = plugin.calls();
+    let released = bodies(&calls, "IpamDriver.ReleaseAddress");
+    let released = std::collections::BTreeSet::from_iter(
+        released.iter().map(|body| body["Address"].to_string()),
+    );
+    assert_eq!(released.len(), 3, "{calls:?}");
+    plugin.answer_normally();
+    h1.ok("docker rm c1 c2 c3 && docker network rm front");
+    drop(plugin);
+    lab.assert_clean();
+}

@@ -224,7 +224,7 @@ fn refusal(path: &str, status: StatusCode, body: &[u8]) -> anyhow::Error {
         // Docker's answer for an unknown route; an unknown container is a 404, too.
         Some("page not found") => NoRoute(path.into()).into(),
         Some(message) if status == 404 => NotFound(message.into()).into(),
-        Some(message) if status != 500 => Declined(message.into()).into(),
+        Some(message) if matches!(status.as_u16(), 501 | 503) => Declined(message.into()).into(),
         Some(message) => anyhow!("{message}"),
         None => anyhow!("the daemon answered with status {}", status.as_u16()),
     }
@@ -282,6 +282,7 @@ mod tests {
         assert_eq!(answer(StatusCode::NOT_FOUND).unwrap(), None);
         assert_eq!(answer(StatusCode::SERVICE_UNAVAILABLE).unwrap(), None);
         answer(StatusCode::INTERNAL_SERVER_ERROR).unwrap_err();
+        answer(StatusCode::FORBIDDEN).unwrap_err();
         optional::<()>(Err(anyhow!(NO_ANSWER))).unwrap_err();
     }
 

@@ -1,6 +1,6 @@
 //! Turns `-v`, `--mount`, `--tmpfs` and an image's volumes into the mounts of a container.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -43,12 +43,13 @@ impl Volumes {
         let host = &record.host_config;
         let mut wanted = WantedVolumes::new();
         let mut mounts: Vec<ContainerMount> = inherited.to_vec();
-        let mut add = |mut mounted: ContainerMount, replace: bool| -> Result<()> {
+        let mut replaceable = BTreeSet::from_iter(0..inherited.len());
+        let mut add = |mut mounted: ContainerMount| -> Result<()> {
             self.set_propagation(&mut mounted)?;
             let target = &mounted.point.destination;
             let have = mounts.iter().position(|m| m.point.destination == *target);
             match have {
-                Some(at) if replace && at < inherited.len() => mounts[at] = mounted,
+                Some(at) if replaceable.remove(&at) => mounts[at] = mounted,
                 Some(_) => {
                     return Err(Error::invalid(format!("Duplicate mount point: {target}")));
                 }
@@ -57,15 +58,15 @@ impl Volumes {
             Ok(())
         };
         for bind in host.binds.iter().flatten() {
-            add(self.bind(&mut wanted, bind, &host.volume_driver)?, true)?;
+            add(self.bind(&mut wanted, bind, &host.volume_driver)?)?;
         }
         for mount in host.mounts.iter().flatten() {
-            add(self.resolve_one(&mut wanted, images, mount)?, true)?;
+            add(self.resolve_one(&mut wanted, images, mount)?)?;
         }
         for (target, options) in host.tmpfs.iter().flatten() {
             let options = options.split(',').filter(|o| !o.is_empty());
             let target = destination(target).map_err(Error::invalid)?;
-            add(tmpfs(target, options.map(str::to_owned).collect()), true)?;
+            add(tmpfs(target, options.map(str::to_owned).collect()))?;
         }
         // As in Docker, a secret covers another mount at its path.
         mounts.extend(record.mounts.iter().cloned());

@@ -183,7 +183,8 @@ impl Volumes {
                 }
             }
             for plugin in unasked {
-                all.warnings.push(not_listed(&plugin, "it is not running"));
+                let why = "it is not running (if it is uninstalled, forget its volumes with: docker volume rm --force)";
+                all.warnings.push(not_listed(&plugin, why));
             }
             Ok(all)
         })

@@ -316,8 +316,8 @@ impl Volumes {
                 continue;
             }
             let folder = self.dir.join(&name);
-            let driver = disk::found(std::fs::read_to_string(folder.join(DRIVER)));
-            if let Some(driver) = driver.doing(format!("read the driver of volume {name}"))? {
+            // An unreadable record fails the look-up of its own name, and no other request.
+            if let Ok(driver) = std::fs::read_to_string(folder.join(DRIVER)) {
                 plugins.insert(name, driver);
             }
         }
@@ -396,10 +396,18 @@ impl Volumes {
     }
 }
 
+/// Each volume has a folder of its name.
+const MAX_NAME: usize = 255;
+
 pub fn check(name: &str) -> Result<()> {
     if name.len() == 1 {
         return Err(Error::invalid(format!(
             "create {name}: volume name is too short, names should be at least two alphanumeric characters"
+        )));
+    }
+    if name.len() > MAX_NAME {
+        return Err(Error::invalid(format!(
+            "create {name:.64}…: volume name is too long, the limit is {MAX_NAME} characters"
         )));
     }
     if name.starts_with('/') || names::validate(name).is_err() {

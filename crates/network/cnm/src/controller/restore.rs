@@ -39,6 +39,7 @@ impl Controller {
                 tracing::warn!(container, %error, "error while removing the sandbox of a container that has ended");
             }
         }
+        plugin::make_postponed_calls(context);
         // Also ends a process whose containers have all ended.
         tell_resolvers(context).await;
         if let Err(error) = update_port_relay(context, "").await {

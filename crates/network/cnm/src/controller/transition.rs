@@ -231,6 +231,7 @@ async fn finish(
         name_flows(context).await;
     }
     let leave = plugin::leave_removed(context, before, after, false);
+    let leave = plugin::call_or_postpone(context, before, after, leave);
     locks.released(boxed::future(leave)).await;
     {
         let mut state = context.state();
@@ -246,6 +247,7 @@ async fn finish(
     tell_resolvers(context).await;
     announce_endpoints(context, container, before);
     let release = plugin::release_difference(context, before, after);
+    let release = plugin::call_or_postpone(context, before, after, release);
     locks.released(boxed::future(release)).await;
     update_links(context, container).await;
 }

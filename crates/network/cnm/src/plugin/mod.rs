@@ -9,6 +9,7 @@ mod endpoints;
 mod lookup;
 mod networks;
 mod nodes;
+mod postponed;
 mod replay;
 
 pub use crate::plugin_interface::{
@@ -25,4 +26,5 @@ pub(crate) use networks::{
     create_network, delete_network, release_pools, request_pools, skips_gateway,
 };
 pub(crate) use nodes::follow_nodes;
+pub(crate) use postponed::{call_or_postpone, make_postponed_calls};
 pub(crate) use replay::follow_restarts;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use engine_types::{Error, ErrorKind, Result};
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -101,8 +102,7 @@ async fn inform(context: &Context, network: &Network, plugin: &dyn IpamPlugin) -
     let task = boxed::spawn(async move {
         let _lock = lock;
         for replay in replays {
-            let told = replay.run(plugin.as_ref()).await?;
-            all_told.lock().insert(replay.network.id, told);
+            replay.run(plugin.as_ref(), &all_told).await?;
         }
         Ok(())
     });
@@ -110,17 +110,28 @@ async fn inform(context: &Context, network: &Network, plugin: &dyn IpamPlugin) -
 }
 
 impl Replay {
-    async fn run(&self, plugin: &dyn IpamPlugin) -> Result<Told> {
+    /// Notes a new id at once: the plugin gives it only once, also if the replay breaks off.
+    async fn run(
+        &self,
+        plugin: &dyn IpamPlugin,
+        all: &Mutex<BTreeMap<String, Told>>,
+    ) -> Result<()> {
         let network = &self.network;
-        let mut told = self.former.clone().unwrap_or_else(|| Told {
-            activation: plugin.activation(),
-            ..Told::default()
-        });
+        let note =
+            |change: &dyn Fn(&mut Told)| change(all.lock().entry(network.id.clone()).or_default());
+        let pool_ids = all
+            .lock()
+            .get(&network.id)
+            .map_or_default(|told| told.pool_ids.clone());
+        let mut refused = self
+            .former
+            .as_ref()
+            .map_or_default(|told| told.refused.clone());
         for pool in &network.pools {
-            let Some(mut id) = pool.id.clone() else {
+            let Some(mut id) = pool_ids.get(&pool.subnet).or(pool.id.as_ref()).cloned() else {
                 continue;
             };
-            if self.former.is_some() && !told.refused.contains(&pool.subnet) {
+            if self.former.is_some() && !refused.contains(&pool.subnet) {
                 continue;
             }
             let request = PoolRequest {
@@ -133,20 +144,24 @@ impl Replay {
             match plugin.request_pool(request).await {
                 Ok(given) => {
                     id = given.id;
-                    told.pool_ids.insert(pool.subnet, id.clone());
-                    told.refused.remove(&pool.subnet);
+                    note(&|told| _ = told.pool_ids.insert(pool.subnet, id.clone()));
+                    refused.remove(&pool.subnet);
                 }
                 Err(error) if error.kind != REFUSAL => return Err(error),
                 Err(_) if self.former.is_some() => continue,
                 // The plugin may have the pool from a replay that broke off, and lack its addresses.
                 Err(error) => {
                     tracing::warn!(network = network.name, subnet = %pool.subnet, %error, "an IPAM plugin refuses a pool that it has given before");
-                    told.refused.insert(pool.subnet);
+                    refused.insert(pool.subnet);
                 }
             }
             self.request_addresses(plugin, pool, &id).await?;
         }
-        Ok(told)
+        note(&|told| {
+            told.activation = plugin.activation();
+            told.refused.clone_from(&refused);
+        });
+        Ok(())
     }
 
     async fn request_addresses(
@@ -213,11 +228,40 @@ async fn follow(context: Weak<Context>, mut changes: watch::Receiver<()>) {
 
 async fn inform_of(context: Arc<Context>, id: String) {
     // A network that is removed meanwhile must not get its pools again.
-    let _unchanging = context.network_locks.shared([id.clone()].into()).await;
+    let unchanging = context.network_locks.shared([id.clone()].into()).await;
     let Ok(network) = context.state().network(&id).cloned() else {
         return;
     };
     if let Err(error) = informed_ipam(&context, &network).await {
         tracing::warn!(ipam = network.ipam.driver, %error, "cannot request the addresses in use again from their plugin");
     }
+    drop(unchanging);
+    for network in networks_with_ipam_plugins(&context) {
+        if let Err(error) = store_pool_ids(&context, &network.id).await {
+            tracing::warn!(network = network.name, %error, "cannot store the new ids of a plugin's pools");
+        }
+    }
+}
+
+/// Stores the ids that a restarted plugin has given, for the daemon's next run.
+async fn store_pool_ids(context: &Context, id: &str) -> Result<()> {
+    let changed = || {
+        let stored = context.state().network(id).ok()?.clone();
+        let told = context.replays.told.lock().get(id)?.clone();
+        let mut network = stored.clone();
+        for pool in &mut network.pools {
+            if let Some(new) = told.pool_ids.get(&pool.subnet) {
+                pool.id = Some(new.clone());
+            }
+        }
+        (network.pools != stored.pools).then_some(network)
+    };
+    if changed().is_none() {
+        return Ok(());
+    }
+    let lock = context.network_locks.exclusive(id).await;
+    let Some(network) = changed() else {
+        return Ok(());
+    };
+    context.commit_network(&lock, Some(network)).await
 }
