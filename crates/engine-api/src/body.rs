@@ -35,7 +35,12 @@ pub async fn read_json<T: DeserializeOwned + Default>(request: Request) -> Resul
     let headers = request.headers().clone();
     let body = axum::body::to_bytes(request.into_body(), MAX_JSON_SIZE)
         .await
-        .map_err(|e| Error::invalid(format!("reading the request body: {e}")))?;
+        .map_err(|e| {
+            let limit = MAX_JSON_SIZE >> 20;
+            Error::invalid(format!(
+                "reading the request body of at most {limit} MiB: {e}"
+            ))
+        })?;
     if body.is_empty() {
         return Ok(T::default());
     }

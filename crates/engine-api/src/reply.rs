@@ -28,6 +28,9 @@ impl IntoResponse for Failure {
             ErrorKind::System => tracing::info!(%message, "request failed"),
             _ => tracing::debug!(?kind, %message, "request refused"),
         }
+        // Clients print the message, which may quote a request or a plugin.
+        let is_special = |c: char| c.is_control() && !c.is_ascii_whitespace();
+        let message = message.replace(is_special, "\u{fffd}");
         json(status(kind), &Message { message })
     }
 }

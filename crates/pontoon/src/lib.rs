@@ -120,7 +120,7 @@ pub fn run() -> ExitCode {
         Ok(false) => ExitCode::FAILURE,
         Err(e) => {
             for line in format!("pontoon: {e:#}").lines() {
-                eprintln!("{}", encodings::printable(line));
+                eprintln!("{}", encodings::printable(&line.replace('\t', " ")));
             }
             ExitCode::FAILURE
         }

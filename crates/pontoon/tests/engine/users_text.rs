@@ -13,6 +13,7 @@ fn control_characters_reach_no_file_and_no_terminal() {
     for command in [
         r#"docker create --domainname "$(printf 'a\n192.0.2.1 db')" busybox true"#,
         r#"docker create --dns-option "$(printf 'a\nnameserver 192.0.2.1')" busybox true"#,
+        r#"docker service create -d --host "$(printf 'a\033[2J:192.0.2.1')" busybox"#,
         r#"docker network create "$(printf 'a\033[2J')""#,
     ] {
         let output = host.sh(command);
@@ -73,6 +74,11 @@ fn a_mistyped_setting_is_refused_with_the_nearest_one() {
         let hint = format!("did you mean pontoon.{meant}?");
         assert!(output.stderr.contains(&hint), "{command}: {output:?}");
     }
+    let output = host.sh("docker service update -d --publish-add 8081:80 --label-add pontoon.publish.8018.bind=127.0.0.1 web");
+    assert!(
+        output.stderr.contains("not publish port 8018"),
+        "{output:?}"
+    );
     assert_eq!(host.ok("docker ps -aq; docker network ls -qf name=^n$"), "");
     lab.assert_clean();
 }

@@ -6,26 +6,30 @@ use crate::{Error, Result};
 
 /// The entries of a list or map. One entry may cost a mount, a link or a lookup.
 pub const MAX_ENTRIES: usize = 4096;
-/// The entries of the [`LONG_LISTS`]. Clients send each port of a range as an entry.
-pub const MAX_LONG_ENTRIES: usize = 65_536;
-/// The entries of `Env`. runc's time grows with their square.
-pub const MAX_VARIABLES: usize = 16_384;
 /// The bytes of a text. The longest is a config of 1,000 KiB, in base64.
 pub const MAX_TEXT: usize = 2 << 20;
 /// The bytes of a key, which may be a path, and of the texts in [`NAMES`].
 pub const MAX_NAME: usize = 4096;
 
-const LONG_LISTS: [&str; 7] = [
-    "Args",
-    "Cmd",
-    "Command",
-    "Entrypoint",
-    "ExposedPorts",
-    "PortBindings",
-    "Ports",
+/// The lists and maps that have another limit than [`MAX_ENTRIES`].
+const OWN_LIMITS: [(&str, usize); 10] = [
+    ("Args", 65_536),
+    ("Cmd", 65_536),
+    ("Command", 65_536),
+    ("Entrypoint", 65_536),
+    // Clients send each port of a range as an entry.
+    ("ExposedPorts", 65_536),
+    ("PortBindings", 65_536),
+    ("Ports", 65_536),
+    // runc's time grows with their square.
+    ("Env", 16_384),
+    // Each is created and synced, as those of an image are.
+    ("Volumes", 1000),
+    // Each of a network's subnets is compared with all others.
+    ("Config", 256),
 ];
-/// These go into `hosts`, `resolv.conf`, DNS and listings, so they have no control characters.
-const NAMES: [&str; 11] = [
+/// These go into `hosts`, `resolv.conf`, DNS, listings and the runtime's errors, so they have no control characters.
+const NAMES: [&str; 14] = [
     "Aliases",
     "DNSNames",
     "DnsOptions",
@@ -33,10 +37,13 @@ const NAMES: [&str; 11] = [
     "Domainname",
     "ExtraHosts",
     "Hostname",
+    "Hosts",
     "Image",
     "Links",
     "Name",
     "Search",
+    "User",
+    "WorkingDir",
 ];
 /// The keys of these maps are the user's, and no fields.
 const FREE_MAPS: [&str; 6] = [
@@ -53,13 +60,9 @@ fn is_one_of(fields: &[&str], field: &str) -> bool {
 }
 
 pub fn max_entries(field: &str) -> usize {
-    if is_one_of(&LONG_LISTS, field) {
-        MAX_LONG_ENTRIES
-    } else if field.eq_ignore_ascii_case("Env") {
-        MAX_VARIABLES
-    } else {
-        MAX_ENTRIES
-    }
+    let mut limits = OWN_LIMITS.into_iter();
+    let own = limits.find(|(known, _)| known.eq_ignore_ascii_case(field));
+    own.map_or(MAX_ENTRIES, |(_, limit)| limit)
 }
 
 pub fn max_length(field: &str) -> usize {
@@ -110,7 +113,9 @@ fn check_text(field: &str, text: &str) -> Result<()> {
     if text.len() > limit {
         return Err(too_large(field, text.len(), "bytes in a text", limit));
     }
-    if is_one_of(&NAMES, field) && text.contains(char::is_control) {
+    // A service's `Hosts` are lines of that file, which may have tabs.
+    let is_special = |c: char| c.is_control() && c != '\t';
+    if is_one_of(&NAMES, field) && text.contains(is_special) {
         return Err(Error::invalid(format!(
             "invalid {field} {text:?}: it has a control character"
         )));

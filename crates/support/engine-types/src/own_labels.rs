@@ -59,6 +59,8 @@ pub fn meant(key: &str) -> Option<&'static str> {
     if osa_distance(product, "pontoon") > 1 {
         return None;
     }
+    // `ip4` and `ipv4` mean `ip`.
+    let name = name.trim_suffix("v4").trim_suffix('4');
     let is_alike = |setting: &&str| {
         let (_, own) = setting.split_once('.').unwrap_or_default();
         let has_near_word = words(own).any(|own| words(name).any(|word| is_near(word, own)));
@@ -92,6 +94,7 @@ mod tests {
             ("pontoon.balanse.prefer", "pontoon.balance.prefer"),
             ("pontoon.writer", "pontoon.writers"),
             ("ponton.image", "pontoon.image"),
+            ("pontoon.ip4", "pontoon.ip"),
             ("pontoon.ipv6", "pontoon.ip6"),
             ("pontoon.public-address", "pontoon.public-addr"),
             ("pontoon.mutlicast", "pontoon.multicast"),

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::container::launch;
 use crate::container::user::resolve_user;
+use crate::container::validate::check_program;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
 use crate::files::directory::remove_dir;
@@ -36,6 +37,7 @@ impl Engine {
         if options.cmd.as_ref().is_none_or(Vec::is_empty) {
             return Err(Error::invalid("No exec command specified"));
         }
+        check_program(options.cmd.as_deref().unwrap_or_default())?;
         if !options.user.is_empty() {
             find_user(&container, &options.user).await?;
         }

@@ -22,7 +22,7 @@ use crate::model::record::Record;
 use crate::runtime::attach::Connection;
 use crate::runtime::conmon::Log;
 use crate::state::container::Container;
-use crate::streams::{Attached, Client};
+use crate::streams::{Attached, Client, StdStream};
 
 impl Engine {
     pub async fn logs(&self, id: &str, options: LogOptions) -> Result<Attached> {
@@ -112,6 +112,9 @@ impl Engine {
         boxed::spawn(async move {
             if let Err(error) = reader.run(phase, &output).await {
                 tracing::warn!(id = container.id, %error, "failed to read the container's log");
+                let text = format!("cannot read the log: {error}");
+                // This fails if the client has gone.
+                let _ = output.send((StdStream::DaemonError, text.into())).await;
             }
         });
         Ok(Attached {

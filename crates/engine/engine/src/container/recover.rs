@@ -41,7 +41,7 @@ impl Engine {
         mut records: Vec<(String, Record)>,
     ) -> Result<Vec<Arc<Container>>> {
         let inner = &self.inner;
-        // Releases before 0.7.0 could store a removed container beside its successor. The later one gets the name.
+        // Two stored records may have one name: the later one gets it.
         records.sort_by_cached_key(|(_, record)| record.created.timestamp());
         for (id, mut record) in records {
             // Releases before 0.4.0 did not record a default runtime.

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use engine_types::container::{HealthConfig, HostConfig};
+use engine_types::limits::{MAX_ENTRIES, MAX_NAME};
 use engine_types::syntax::{parse_bool, parse_extra_host};
 use engine_types::{Error, PortMap, PortSet, Result};
 
@@ -62,6 +63,7 @@ pub(crate) fn set_defaults(record: &mut Record, network: &str, own: &Defaults) -
 /// Checks the settings that depend on no file of the host and on no other container.
 pub(crate) fn check_settings(record: &Record, own: &Defaults) -> Result<()> {
     let host = &record.host_config;
+    check_program(&record.argv())?;
     if !record.config.stop_signal.is_empty() {
         signal::parse(&record.config.stop_signal)?;
     }
@@ -71,8 +73,24 @@ pub(crate) fn check_settings(record: &Record, own: &Defaults) -> Result<()> {
     resources::validate(&host.resources)?;
     seccomp::filter(host, &capabilities::effective(host)?, &own.seccomp)?;
     check_modes(host)?;
-    cnm::ports::published(&record.published_ports())?;
+    let ranges = cnm::ports::published(&record.published_ports())?.len();
+    if ranges > MAX_ENTRIES {
+        return Err(Error::invalid(format!(
+            "{ranges} ports are published one by one: the limit is {MAX_ENTRIES}. Name the host's ports of a range, as in -p 10000-20000:10000-20000"
+        )));
+    }
     check_restart(host)
+}
+
+/// Refuses a program whose name is longer than any path. The runtime would hang while it reports that name.
+pub(crate) fn check_program(argv: &[String]) -> Result<()> {
+    let length = argv.first().map_or(0, String::len);
+    if length > MAX_NAME {
+        return Err(Error::invalid(format!(
+            "the command's first word has {length} bytes: the limit is {MAX_NAME}. To run a script, pass it to sh -c"
+        )));
+    }
+    Ok(())
 }
 
 fn check_modes(host: &HostConfig) -> Result<()> {

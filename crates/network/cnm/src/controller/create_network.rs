@@ -76,7 +76,8 @@ impl Controller {
             &options.options.clone().unwrap_or_default(),
             &options.labels.clone().unwrap_or_default(),
         ))?;
-        let keys = options.options.iter().flatten().map(|(key, _)| key);
+        let maps = options.options.iter().chain(&options.labels);
+        let keys = maps.flat_map(BTreeMap::keys);
         own_labels::check(keys, &BTreeMap::new())?;
         add_defaults(&context.config.network_options, &mut options)?;
         plugin::find_driver(context, &options.driver).await?;

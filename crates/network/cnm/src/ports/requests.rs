@@ -1,5 +1,6 @@
 //! Which host addresses and ports the user's `-p` options ask for.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use engine_types::{Error, Result};
@@ -99,6 +100,8 @@ impl PortRequest {
         ipv6: bool,
     ) -> Result<Vec<Self>> {
         let mut all: Vec<PortRequest> = Vec::new();
+        // Requests that differ only in the host's address get the same port.
+        let mut alike: BTreeMap<_, Vec<usize>> = BTreeMap::new();
         for port in ports {
             for (ip, translated) in host_ips(port, paths, firewall, ipv6)? {
                 let request = PortRequest {
@@ -109,19 +112,23 @@ impl PortRequest {
                     translated,
                     host: port.host.filter(|_| translated),
                 };
-                // Requests that differ only in the host's address get the same port.
-                let same = |w: &&mut PortRequest| {
-                    let ips = w.ips.clone();
-                    **w == (PortRequest {
-                        ips,
-                        ..request.clone()
-                    }) && !(translated && w.ips.contains(&ip))
-                };
-                match all.iter_mut().find(same) {
+                let key = (
+                    &port.protocol,
+                    port.target,
+                    port.count,
+                    translated,
+                    request.host,
+                );
+                let alike = alike.entry(key).or_default();
+                let has_room = |at: &&usize| !(translated && all[**at].ips.contains(&ip));
+                match alike.iter().find(has_room).map(|at| &mut all[*at]) {
                     // Without translation, two host ports for one target open the same port.
                     Some(first) if first.ips.contains(&ip) => {}
                     Some(first) => first.ips.push(ip),
-                    None => all.push(request),
+                    None => {
+                        alike.push(all.len());
+                        all.push(request);
+                    }
                 }
             }
         }

@@ -31,7 +31,7 @@ impl Objects {
                     &mut place[name]
                 }
                 Step::Entry(kind) => {
-                    if place.is_null() {
+                    if place.is_null() || *place == json!({}) {
                         *place = self.many(name, *kind, 1);
                     }
                     match place {
@@ -106,7 +106,7 @@ impl Objects {
 fn map_entry(field: &str, n: usize) -> (String, Value) {
     match field {
         "ExposedPorts" => (port(n), json!({})),
-        "PortBindings" => (port(n), json!([{}])),
+        "PortBindings" => (port(n), json!([{"HostPort": (1 + n % 65_535).to_string()}])),
         "Volumes" => (format!("/v/{n}"), json!({})),
         "Tmpfs" => (format!("/t/{n}"), json!("")),
         "Sysctls" => (format!("net.k{n}"), json!("1")),

@@ -9,7 +9,7 @@ mod fields;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use engine_types::limits::{max_entries, max_length};
+use engine_types::limits::{MAX_ENTRIES, max_entries, max_length};
 use lab::Host;
 use serde_json::{Value, json};
 
@@ -143,7 +143,8 @@ impl Site {
                 if is_past && (status != 400 || !message.contains("the limit is")) {
                     faults.push(format!("{case} is not refused for its size"));
                 }
-                if status == NO_ANSWER || took > MAX_TIME || listing > max_listing {
+                assert_ne!(status, NO_ANSWER, "{case} has hung");
+                if took > MAX_TIME || listing > max_listing {
                     faults.push(format!("{case} took {took:?}, and a listing {listing:?}"));
                 }
             }
@@ -230,6 +231,12 @@ fn of_containers() {
             "Image": "busybox", "Cmd": ["sleep", "1d"],
             "NetworkingConfig": {"EndpointsConfig": {"att": {}}},
         });
+        let scattered = json!({"HostConfig": {"PublishAllPorts": true}, "Image": "busybox", "Cmd": ["sleep", "1d"]});
+        for (count, expected) in [(MAX_ENTRIES, 201), (MAX_ENTRIES + 1, 400)] {
+            let mut body = scattered.clone();
+            body["ExposedPorts"] = site.objects.many("ExposedPorts", Kind::Map, count);
+            assert_eq!(site.run_container(&body).0, expected);
+        }
         site.try_all("container::CreateRequest", &base, |body| {
             site.run_container(body)
         })
