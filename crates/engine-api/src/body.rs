@@ -32,6 +32,18 @@ impl<S: Send + Sync, T: DeserializeOwned + Default> FromRequest<S> for Json<T> {
 }
 
 pub async fn read_json<T: DeserializeOwned + Default>(request: Request) -> Result<T, Error> {
+    read(request, engine_types::from_request).await
+}
+
+/// Like [`read_json`], for a manager's message, whose lists grow with the swarm.
+pub async fn read_message<T: DeserializeOwned + Default>(request: Request) -> Result<T, Error> {
+    read(request, engine_types::from_json).await
+}
+
+async fn read<T: Default>(
+    request: Request,
+    parse: fn(&[u8]) -> Result<T, Error>,
+) -> Result<T, Error> {
     let headers = request.headers().clone();
     let body = axum::body::to_bytes(request.into_body(), MAX_JSON_SIZE)
         .await
@@ -54,7 +66,7 @@ pub async fn read_json<T: DeserializeOwned + Default>(request: Request) -> Resul
         true => LARGE_JSON.acquire().await.ok(),
         false => None,
     };
-    engine_types::from_request(&body)
+    parse(&body)
 }
 
 /// Whether the body is JSON. No handler takes any other body for JSON.

@@ -23,7 +23,7 @@
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{RawQuery, State};
+use axum::extract::{RawQuery, Request, State};
 use axum::http::header;
 use axum::response::IntoResponse as _;
 use engine_types::traffic::Traffic;
@@ -35,7 +35,7 @@ use swarm_node::PathListing;
 use super::anywhere::{brief_paths, replace_paths};
 use super::networking::Networking;
 use crate::backend::Api;
-use crate::body::Json;
+use crate::body::read_message;
 use crate::client::FromManager;
 use crate::params::Params;
 use crate::remote::Nodes;
@@ -143,7 +143,8 @@ async fn containers(nodes: Nodes, RawQuery(query): RawQuery) -> Reply {
     ok(&json!({"Containers": containers, "Warnings": warnings}))
 }
 
-async fn question(_: FromManager, State(api): State<Api>, Json(question): Json<Value>) -> Reply {
+async fn question(_: FromManager, State(api): State<Api>, request: Request) -> Reply {
+    let question: Value = read_message(request).await?;
     let answer = api.backend.cluster.answer(&question.to_string()).await?;
     Ok(([(header::CONTENT_TYPE, "application/json")], answer).into_response())
 }

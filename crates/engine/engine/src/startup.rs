@@ -137,7 +137,11 @@ pub(crate) fn check_store_is_present(data_root: &Path) -> Result<()> {
     let store = data_root.join(STORE);
     let is_empty = store.metadata().map_or(true, |file| file.len() == 0);
     let [containers, layers] = ["containers", "layers"].map(|name| data_root.join(name));
-    if is_empty && !(ids_in(&containers).is_empty() && ids_in(&layers).is_empty()) {
+    let has_objects = |dir: &Path| {
+        // A folder that cannot be read may have some.
+        disk::entries(dir).is_err() || !ids_in(dir).is_empty()
+    };
+    if is_empty && (has_objects(&containers) || has_objects(&layers)) {
         return Err(Error::system(format!(
             "{} is missing or empty: restore it from a backup, or move {} and {} away to start without containers and images",
             store.display(),

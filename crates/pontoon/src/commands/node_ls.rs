@@ -184,13 +184,13 @@ fn table(nodes: &[PathListing]) -> String {
     for node in nodes {
         for path in &node.paths {
             rows.push([
-                printable(&node.name),
-                printable(&path.name),
-                printable(&path.label()),
+                node.name.clone(),
+                path.name.clone(),
+                path.label(),
                 path.endpoint.map_or_default(|to| to.to_string()),
                 path.round_trip().unwrap_or_default(),
                 path.mtu.map_or_default(|mtu| mtu.to_string()),
-                printable(&path.reason),
+                path.reason.clone(),
             ]);
         }
     }

@@ -90,11 +90,11 @@ fn table(containers: &[Value]) -> String {
             .min_by_key(|name| name.matches('/').count())
             .unwrap_or_default();
         rows.push([
-            printable(&node),
-            printable(name.trim_start_matches('/')),
-            printable(&container.id).chars().take(12).collect(),
-            printable(&container.image).split('@').take(1).collect(),
-            printable(&container.status),
+            node,
+            name.trim_start_matches('/').to_owned(),
+            container.id.chars().take(12).collect(),
+            container.image.split('@').take(1).collect(),
+            container.status,
         ]);
     }
     rows[1..].sort();

@@ -79,7 +79,8 @@ fn play(rounds: usize, requests: usize) {
         std::thread::scope(|scope| {
             for _ in 0..CLIENTS {
                 let mut random = Random((random.below(1 << 30) as u64 * 0x1_0001_0001) | 1);
-                let (host, removed) = (&host, &removed);
+                let host = &host;
+                let removed = &removed;
                 scope.spawn(move || {
                     let own = Vec::from_iter((0..requests).filter_map(|_| act(host, &mut random)));
                     removed.lock().unwrap().extend(own);

@@ -387,7 +387,7 @@ fn invalid_plugin_answers_are_reported_and_leave_nothing() {
         (
             "NetworkDriver.Join",
             FakeAnswer::Raw(b"SSH-2.0-OpenSSH\r\n".to_vec()),
-            "request NetworkDriver.Join to plugin",
+            "gave an invalid answer to NetworkDriver.Join",
         ),
         (
             "NetworkDriver.Join",
@@ -736,17 +736,13 @@ fn a_pools_new_id_outlasts_the_daemon() {
     ));
     drop(plugin);
     let plugin = Plugin::start(&h1, &plugin_dir(&dir), "ref");
+    // The plugin finds its pools by such an id too.
+    let new = "pool-pool-10.78.3.0/24";
     let answer = |method, body| plugin.fake(method, FakeAnswer::Json(body));
     answer(
         "IpamDriver.RequestPool",
-        json!({"PoolID": "new", "Pool": "10.78.3.0/24"}),
+        json!({"PoolID": new, "Pool": "10.78.3.0/24"}),
     );
-    answer(
-        "IpamDriver.RequestAddress",
-        json!({"Address": "10.78.3.7/24"}),
-    );
-    answer("IpamDriver.ReleaseAddress", json!({}));
-    answer("IpamDriver.ReleasePool", json!({}));
     h1.ok("docker run --rm --network front busybox true");
 
     answer("IpamDriver.RequestPool", json!({"Error": "pool exists"}));
@@ -756,7 +752,7 @@ fn a_pools_new_id_outlasts_the_daemon() {
     let requests = bodies(&calls, "IpamDriver.RequestAddress");
     assert!(requests.len() >= 2);
     assert!(
-        requests.iter().all(|body| body["PoolID"] == "new"),
+        requests.iter().all(|body| body["PoolID"] == new),
         "{requests:?}"
     );
     h1.ok("docker network rm front");

@@ -6,8 +6,10 @@ use crate::{Error, Result};
 
 /// The entries of a list or map. One entry may cost a mount, a link or a lookup.
 pub const MAX_ENTRIES: usize = 4096;
-/// The bytes of a text. The longest is a config of 1,000 KiB, in base64.
-pub const MAX_TEXT: usize = 2 << 20;
+/// The bytes of a text. The runtime quotes it in its error, and hangs if that fills a pipe.
+pub const MAX_TEXT: usize = 16 << 10;
+/// The bytes of the [`LONG_TEXTS`]. The longest is a config of 1,000 KiB, in base64.
+pub const MAX_LONG_TEXT: usize = 2 << 20;
 /// The bytes of a key, which may be a path, and of the texts in [`NAMES`].
 pub const MAX_NAME: usize = 4096;
 
@@ -28,6 +30,24 @@ const OWN_LIMITS: [(&str, usize); 10] = [
     // Each of a network's subnets is compared with all others.
     ("Config", 256),
 ];
+/// These may hold scripts, files or keys. The others that do are the [`FREE_MAPS`].
+const LONG_TEXTS: [&str; 13] = [
+    "Args",
+    "CACert",
+    "Cmd",
+    "Command",
+    "Data",
+    "Entrypoint",
+    "Env",
+    "OnBuild",
+    "Profile",
+    "SecurityOpt",
+    "SigningCACert",
+    "Test",
+    WHOLE,
+];
+/// The name of what is in no field, such as the settings of a plugin.
+const WHOLE: &str = "the request";
 /// These go into `hosts`, `resolv.conf`, DNS, listings and the runtime's errors, so they have no control characters.
 const NAMES: [&str; 14] = [
     "Aliases",
@@ -46,14 +66,7 @@ const NAMES: [&str; 14] = [
     "WorkingDir",
 ];
 /// The keys of these maps are the user's, and no fields.
-const FREE_MAPS: [&str; 6] = [
-    "Annotations",
-    "DriverOpts",
-    "Labels",
-    "Options",
-    "Sysctls",
-    "Tmpfs",
-];
+const FREE_MAPS: [&str; 4] = ["Annotations", "DriverOpts", "Labels", "Options"];
 
 fn is_one_of(fields: &[&str], field: &str) -> bool {
     fields.iter().any(|known| known.eq_ignore_ascii_case(field))
@@ -68,13 +81,15 @@ pub fn max_entries(field: &str) -> usize {
 pub fn max_length(field: &str) -> usize {
     if is_one_of(&NAMES, field) {
         MAX_NAME
+    } else if is_one_of(&LONG_TEXTS, field) || is_one_of(&FREE_MAPS, field) {
+        MAX_LONG_TEXT
     } else {
         MAX_TEXT
     }
 }
 
 pub(crate) fn check(request: &Value) -> Result<()> {
-    check_field("the request", request)
+    check_field(WHOLE, request)
 }
 
 /// The parser has limited the depth of `value`.

@@ -270,13 +270,7 @@ fn row(Flow { key, totals }: &Flow) -> [String; 9] {
         size(totals.received_bytes),
         verdict(key, totals),
     ];
-    cells.map(|cell| {
-        if cell.is_empty() {
-            "-".into()
-        } else {
-            printable(&cell)
-        }
-    })
+    cells.map(|cell| if cell.is_empty() { "-".into() } else { cell })
 }
 
 /// Returns the filter's verdict, and then the server's reaction unless it has answered.
