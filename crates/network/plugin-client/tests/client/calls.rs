@@ -109,7 +109,7 @@ async fn errors_name_the_plugin_the_method_and_the_reason() {
         (
             "garbage",
             |_| Some(vec![0; 4096]),
-            "request Plugin.Activate to plugin \"garbage\" failed: invalid HTTP version parsed",
+            "plugin \"garbage\" gave an invalid answer to Plugin.Activate: invalid HTTP version parsed",
         ),
         (
             "gone",
@@ -155,7 +155,7 @@ async fn errors_name_the_plugin_the_method_and_the_reason() {
         serve(dir.path(), name, answers);
         let (kind, text) = refusal(&plugins, name).await;
         let expected_kind = match name {
-            "refuses" | "says" => ErrorKind::Unavailable,
+            "gone" | "huge" | "refuses" | "says" => ErrorKind::Unavailable,
             _ => ErrorKind::System,
         };
         assert_eq!((kind, text.as_str()), (expected_kind, expected));

@@ -349,9 +349,13 @@ mod tests {
         assert_eq!(since(&mut known, flow(1, 100)), Some(flow(1, 100)));
         assert_eq!(since(&mut known, flow(1, 100)), None);
         let added = since(&mut known, flow(3, 1600)).unwrap();
+        let table = Table {
+            widths: [0; 9],
+            gap: 1,
+        };
         assert_eq!(
-            row(&added).join("|"),
-            "00:01:01Z|-|app.2 on h\u{fffd}[2J|192.0.2.1|25/tcp|2|1.5kB|0B|dropped: why"
+            table.line(row(&added)),
+            "00:01:01Z - app.2 on h\u{fffd}[2J 192.0.2.1 25/tcp 2 1.5kB 0B dropped: why\n"
         );
     }
 }

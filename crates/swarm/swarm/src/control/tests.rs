@@ -588,7 +588,7 @@ async fn too_many_tasks_and_too_large_specs_are_refused() {
             scaled("web", 80_000_000),
             "too many replicas: 80000000, and the limit is 50000",
         ),
-        (job(1, 80_000_000), "too many replicas"),
+        (job(1, 80_000_000), "too many completions"),
         (job(80_000_000, 1), "too many concurrent tasks"),
         (
             with_variable(scaled("web", 10_000), 100_000),
