@@ -210,7 +210,7 @@ async fn connections_are_retried_until_the_timeout() {
         let plugins = Plugins::with_timeout(vec![dir.path().into()], Duration::from_secs(1));
         refusal(&plugins, "dead").await
     };
-    assert_eq!(kind, ErrorKind::System);
+    assert_eq!(kind, ErrorKind::Unavailable);
     assert!(text.ends_with("dead.sock: connection refused"), "{text}");
 }
 
