@@ -63,7 +63,8 @@ fn sockets_notifications_and_watchdog() {
     let [h1] = lab.hosts();
     let systemd = notifications(&h1);
     let config = h1.dir().join("daemon.json");
-    std::fs::write(&config, r#"{"hosts": ["tcp://127.0.0.1:2375"]}"#).unwrap();
+    let settings = r#"{"hosts": ["tcp://127.0.0.1:2375"], "default-runtime": "runc"}"#;
+    std::fs::write(&config, settings).unwrap();
     let flags = format!("--config-file {}", config.display());
 
     let mut daemon = activate(&h1, &flags);
