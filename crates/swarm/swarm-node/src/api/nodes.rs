@@ -1,6 +1,5 @@
 //! `docker node`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engine_types::{Error, Filters, Result, own_labels, swarm as api};
@@ -90,10 +89,10 @@ impl Cluster {
     /// A node's version also changes with its status, and that of all nodes with each new leader.
     /// So the client's `version` stays good as long as the spec is the one that it has read.
     pub async fn node_update(&self, id: &str, version: u64, spec: api::NodeSpec) -> Result<()> {
-        let mut node = self.find_node(id).await?;
-        let given = spec.annotations.labels.iter().flat_map(BTreeMap::keys);
-        own_labels::check(given, &node.labels())?;
         let spec = convert::node_spec_pb(spec)?;
+        let mut node = self.find_node(id).await?;
+        let given = spec.annotations.iter().flat_map(|own| own.labels.keys());
+        own_labels::check(given, &node.labels())?;
         let inspected = self.node.inspected_nodes.lock().await.clone();
         let mut known = inspected.into_iter().chain([node.clone()]);
         let read = known.find(|read| read.id == node.id && version_of(read) == version);
