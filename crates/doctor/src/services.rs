@@ -1,8 +1,8 @@
-//! Checks that services would survive the loss of a node with their data and their images. Only a manager answers.
+//! Checks that services would survive the loss of a node with their data and their images, and that scheduled jobs run. Only a manager answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine_types::pontoon::VolumeCopy;
+use engine_types::pontoon::{ScheduledJob, VolumeCopy};
 use engine_types::system::Info;
 
 use crate::report::Report;
@@ -26,6 +26,13 @@ pub async fn check(report: &mut Report, host: &str) {
     let missing = report
         .known("images", "the managers' images", missing)
         .unwrap_or_default();
+    let jobs = survey::<Vec<ScheduledJob>>(host, "/pontoon/schedules").await;
+    for job in report
+        .known("jobs", "the scheduled jobs", jobs)
+        .unwrap_or_default()
+    {
+        check_job(report, &job);
+    }
     for same_name in copies.chunk_by(|a, b| a.name == b.name) {
         check_copies(report, same_name);
     }
@@ -37,6 +44,28 @@ pub async fn check(report: &mut Report, host: &str) {
                 services.join(", ")
             ),
             "wait until it has copied them; its log says what keeps it from that. If no node has one, deploy a new build",
+        );
+    }
+}
+
+fn check_job(report: &mut Report, job: &ScheduledJob) {
+    let name = &job.name;
+    if !job.error.is_empty() {
+        report.warning(
+            "jobs",
+            format!("the last run of job {name} has failed: {}", job.error),
+            &format!(
+                "see docker service logs {name}; docker service update --force {name} runs it again"
+            ),
+        );
+    }
+    if let Some(due) = job.next_run.as_ref().filter(|_| job.is_missed) {
+        report.warning(
+            "jobs",
+            format!("job {name} has missed its run of {}", due.as_str()),
+            &format!(
+                "it begins when the last one has ended: see docker service ps --no-trunc {name}"
+            ),
         );
     }
 }

@@ -22,6 +22,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::{Service, ServiceExt};
 
+use crate::deploys::Deploys;
+
 const UNIX_CLIENTS: Limit = Limit {
     name: "API socket",
     per_source: 8192,
@@ -120,7 +122,9 @@ where
         let first_request =
             is_stranger.then(|| silent.run(source.clone(), FIRST_REQUEST_TIMEOUT, first_request));
         let io = Admitted { stream, permit };
+        let deploys = Deploys::default();
         let service = service.clone().map_request(move |mut request: Request| {
+            request.extensions_mut().insert(deploys.clone());
             request.extensions_mut().insert(source.clone());
             request.extensions_mut().insert(address.clone());
             request

@@ -23,6 +23,7 @@ mod body;
 mod client;
 mod connection;
 mod cut_streams;
+mod deploys;
 mod detach;
 mod drain;
 mod events;

@@ -11,6 +11,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use engine::{Action, BUCKETS};
+use engine_types::pontoon::ScheduledJob;
 use engine_types::traffic::{Side, Totals};
 use http_endpoint::Limit;
 use metrics_page::{Kind, Page};
@@ -178,6 +179,19 @@ fn add_histogram(page: &mut Page, action: &str, histogram: &engine::Histogram) {
     page.line("_count", &[action], histogram.count);
 }
 
+fn scheduled_jobs(page: &mut Page, jobs: &[ScheduledJob]) {
+    let help = "Whether a scheduled job's last run has failed";
+    page.family("pontoon_job_failed", Kind::Gauge, help);
+    for job in jobs {
+        page.sample(&[("service", &job.name)], u8::from(!job.error.is_empty()));
+    }
+    let help = "Whether a scheduled job's next run is overdue";
+    page.family("pontoon_job_missed", Kind::Gauge, help);
+    for job in jobs {
+        page.sample(&[("service", &job.name)], u8::from(job.is_missed));
+    }
+}
+
 fn swarm(page: &mut Page, metrics: Option<swarm_node::Metrics>) {
     let objects = metrics.as_ref().and_then(|m| m.objects.as_ref());
     page.gauge(
@@ -213,6 +227,7 @@ fn swarm(page: &mut Page, metrics: Option<swarm_node::Metrics>) {
                 page.sample(&[("state", state)], count);
             }
         }
+        scheduled_jobs(page, &objects.scheduled_jobs);
         page.gauge("swarm_manager_services_total", "Services", objects.services);
         page.gauge(
             "swarm_manager_networks_total",

@@ -28,6 +28,7 @@ mod stack_version;
 pub mod stand_in;
 pub mod subnet;
 pub mod swarm;
+mod swarm_services;
 mod swarm_volumes;
 mod table;
 pub mod tunnel;

@@ -100,6 +100,19 @@ pub fn command() -> Command {
                 .arg(host_arg()),
         )
         .subcommand(
+            Command::new("changes")
+                .about("List who has updated a service, when, and which fields")
+                .arg(Arg::new("service").value_name("SERVICE").required(true).help("Name or id of the service"))
+                .arg(host_arg())
+                .arg(format_arg()),
+        )
+        .subcommand(
+            Command::new("schedules")
+                .about("List the jobs with the label pontoon.schedule, and their last and next runs")
+                .arg(host_arg())
+                .arg(format_arg()),
+        )
+        .subcommand(
             Command::new("volumes")
                 .about("List the volumes of all nodes, and the services that use them")
                 .arg(host_arg())
@@ -133,6 +146,8 @@ pub fn command() -> Command {
 pub fn run(matches: &ArgMatches) -> Result<()> {
     match matches.subcommand() {
         Some(("anywhere", m)) => anywhere::run(m),
+        Some(("changes", m)) => super::swarm_services::run_changes(m),
+        Some(("schedules", m)) => super::swarm_services::run_schedules(m),
         Some(("encryption", m)) => anywhere::run_encryption(m),
         Some(("ipv6-clients", m)) => run_switch(m, "/pontoon/ipv6-clients"),
         Some(("move", m)) => super::swarm_volumes::run_move(m),

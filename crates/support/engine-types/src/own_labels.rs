@@ -7,28 +7,36 @@ use strsim::osa_distance;
 use crate::{Error, Result};
 
 /// The keys that users set.
-const SETTINGS: [&str; 13] = [
+const SETTINGS: [&str; 18] = [
     "pontoon.balance.leastconn",
     "pontoon.balance.prefer",
     "pontoon.balance.sticky",
+    "pontoon.devices",
     "pontoon.dns",
     "pontoon.image",
     "pontoon.ip",
     "pontoon.ip6",
     "pontoon.multicast",
+    "pontoon.pid",
     "pontoon.prefer-healthy",
+    "pontoon.privileged",
     "pontoon.public-addr",
     "pontoon.relay",
+    "pontoon.schedule",
+    "pontoon.shm-size",
     "pontoon.stay-with-volumes",
     "pontoon.writers",
 ];
 /// The beginnings of keys that look like a setting, and are Pontoon's own or are checked by their readers.
-const OTHERS: [&str; 5] = [
+const OTHERS: [&str; 8] = [
     "pontoon.allow",
+    "pontoon.engine-id",
     "pontoon.expects-volumes",
     "pontoon.ipv6-clients",
+    "pontoon.node-devices",
     "pontoon.policy",
     "pontoon.publish.",
+    "pontoon.rollback-image",
 ];
 /// A longer key is no typing error.
 const MAX_LENGTH: usize = 64;
@@ -75,9 +83,9 @@ fn words(name: &str) -> impl Iterator<Item = &str> {
     words.filter(|word| *word != "with")
 }
 
-/// Allows a mistake for about every four letters.
+/// Allows a mistake for about every four letters. Two letters are no mistyped three.
 fn is_near(word: &str, own: &str) -> bool {
-    osa_distance(word, own) <= (own.len() + 1) / 4
+    word.chars().count() >= own.len().min(3) && osa_distance(word, own) <= (own.len() + 1) / 4
 }
 
 #[cfg(test)]

@@ -200,6 +200,34 @@ pub struct VolumeCopy {
     pub is_moved: bool,
 }
 
+/// An element of `GET /pontoon/changes`: one update of a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ServiceChange {
+    pub time: crate::Time,
+    /// `cn=NAME`, `uid=NUMBER` or `address=ADDRESS`.
+    pub client: String,
+    /// The manager that got the request.
+    pub node: String,
+    pub is_rollback: bool,
+    /// Their paths in the spec, without their values.
+    pub fields: Vec<String>,
+}
+
+/// An element of `GET /pontoon/schedules`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ScheduledJob {
+    pub name: String,
+    pub schedule: String,
+    pub last_run: Option<crate::Time>,
+    pub next_run: Option<crate::Time>,
+    /// Why the last run has failed, if it has.
+    pub error: String,
+    /// The next run is overdue.
+    pub is_missed: bool,
+}
+
 /// A line of `POST /pontoon/move`. The last one has an error, or is done.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]

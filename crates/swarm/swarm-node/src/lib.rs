@@ -61,7 +61,9 @@ mod tasks;
 
 pub use addresses::source_address;
 pub use anywhere::{Anywhere, NodePath, Paths};
-pub use api::{AuthFrom, ListedPath, PathListing, Rotate, SetAnywhere, Switched, TaskContainer};
+pub use api::{
+    AuthFrom, Deploy, ListedPath, PathListing, Rotate, SetAnywhere, Switched, TaskContainer, Update,
+};
 pub use config::Config;
 pub use convert::generic_resources;
 pub use encryption::{Tunnels, encrypt_tunnels};

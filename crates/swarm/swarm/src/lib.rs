@@ -30,6 +30,7 @@ pub mod ca;
 mod certificate;
 mod constraint;
 pub mod control;
+pub mod devices;
 pub mod engine_stream;
 mod ext;
 #[cfg(feature = "fuzzing")]
@@ -48,14 +49,18 @@ pub mod plugins;
 pub mod records;
 mod replica;
 mod rpc;
+pub mod schedule;
 mod scheduler;
 pub mod task_budget;
 pub mod template;
 #[cfg(test)]
 mod testing;
 mod tls;
+pub mod versions;
 
 pub use allocator::host_networks;
 pub use ext::{REQUESTED_DRIVER_LABEL, holds_network, task_name};
-pub use orchestrator::{Survey, assess_leaving, is_up_to_date, written_folders};
+pub use orchestrator::{
+    Outcome, Run, Survey, assess_leaving, is_up_to_date, last_run, outcome, written_folders,
+};
 pub use scheduler::standalone;

@@ -24,6 +24,18 @@ pub fn of_node(id: &str) -> String {
     format!("{NODE}{id}")
 }
 
+const CHANGES: &str = "changes/";
+
+/// Names the record of a service's latest updates.
+pub fn of_changes(service_id: &str) -> String {
+    format!("{CHANGES}{service_id}")
+}
+
+/// Returns the id of the service, if this is the record of its updates.
+pub(crate) fn changed_service(record: &pb::Resource) -> Option<&str> {
+    record.annotations.as_ref()?.name.strip_prefix(CHANGES)
+}
+
 /// Lists the rest of the name and the entries of each such record.
 pub(crate) fn with_prefix<'a>(
     state: &'a State,

@@ -19,6 +19,7 @@ use crate::files::directory::{remove_dir, set_mode};
 use crate::files::root;
 use crate::log::config::check_log;
 use crate::metrics::Action;
+use crate::model::image::Owner;
 use crate::model::mount::ContainerMount;
 use crate::model::record::{NetworkMode, Record};
 use crate::names;
@@ -89,6 +90,9 @@ impl Engine {
         let name = name.map(names::validate).transpose()?;
         let image = inner.images.find(image)?;
         let file = image.parsed()?;
+        if managed.is_none() {
+            inner.images.claim(Owner::User, &image.id).await?;
+        }
         let mut record = Record {
             created: Time::now(),
             image_id: image.id.clone(),

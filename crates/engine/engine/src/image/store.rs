@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use super::layers::Layers;
 use crate::database::{IMAGES, REFERENCES, Records, Write};
 use crate::error::Doing;
-use crate::model::image::{Image, ImageFile};
+use crate::model::image::{Image, ImageFile, Owner};
 
 #[derive(Default)]
 pub(crate) struct State {
@@ -140,13 +140,19 @@ impl Images {
         self.state.lock().images.values().cloned().collect()
     }
 
-    /// Stores an image, whose layers must be stored already. Returns its id.
+    /// Stores a user's image, whose layers must be stored already. Returns its id.
     pub async fn add(&self, file: String) -> Result<String> {
+        self.add_for(Owner::User, file).await
+    }
+
+    pub async fn add_for(&self, owner: Owner, file: String) -> Result<String> {
         let id = format!("sha256:{}", hex::encode(Sha256::digest(&file)));
+        self.claim(owner, &id).await?;
         let image = Image {
             id: id.clone(),
             file,
             tagged: Time::default(),
+            owner,
         };
         let saved = {
             let mut state = self.state.lock();
@@ -162,6 +168,25 @@ impl Images {
             self.state.lock().images.remove(&id);
         }
         saved.map(|()| id)
+    }
+
+    /// Notes that somebody wants an image. Once a user has, it stays the user's.
+    pub async fn claim(&self, owner: Owner, id: &str) -> Result<()> {
+        let saved = {
+            let mut state = self.state.lock();
+            let image = state.images.get(id);
+            let Some(image) = image.filter(|image| owner.is_user() && image.owner != owner) else {
+                return Ok(());
+            };
+            let image = Image {
+                owner,
+                ..Image::clone(image)
+            };
+            let saved = self.store.write_or_retry(image_row(&image)?);
+            state.images.insert(id.to_owned(), Arc::new(image));
+            saved
+        };
+        saved.await
     }
 
     /// Gives an image a name. Returns it in the form that users see.
@@ -181,6 +206,11 @@ impl Images {
 
     /// [`Self::tag`], also for the digest under which a registry has the image.
     pub async fn name(&self, id: &str, reference: &Reference) -> Result<String> {
+        self.name_for(Owner::User, id, reference).await
+    }
+
+    pub async fn name_for(&self, owner: Owner, id: &str, reference: &Reference) -> Result<String> {
+        self.claim(owner, id).await?;
         let name = reference.name();
         let (saved, before) = {
             let mut state = self.state.lock();

@@ -327,7 +327,7 @@ impl Engine {
         blocking(move || Ok(inner.images.layers.sweep(&keep))).await
     }
 
-    fn image_users(&self) -> Vec<User> {
+    pub(crate) fn image_users(&self) -> Vec<User> {
         self.inner
             .containers
             .all()

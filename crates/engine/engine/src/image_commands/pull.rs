@@ -15,7 +15,7 @@ use super::transfer::Progress;
 use crate::engine::Engine;
 use crate::image::load::JSON_LIMIT;
 use crate::image::report::Report;
-use crate::model::image::ImageFile;
+use crate::model::image::{ImageFile, Owner};
 
 /// Limit for the manifests that are fetched below an index.
 const MANIFESTS: usize = 16;
@@ -36,12 +36,23 @@ impl Engine {
         platform: &str,
         auth: &str,
     ) -> Result<Progress> {
+        self.pull_for(Owner::User, reference, platform, auth)
+    }
+
+    fn pull_for(
+        &self,
+        owner: Owner,
+        reference: &str,
+        platform: &str,
+        auth: &str,
+    ) -> Result<Progress> {
         let reference = Reference::parse(reference)?;
         let platform = Platform::parse(platform)?;
         let credentials = Credentials::from_header(auth)?;
         let engine = self.clone();
         Ok(self.add_images(async move |send| {
             let pull = Pull {
+                owner,
                 engine: &engine,
                 platform,
                 credentials,
@@ -75,7 +86,7 @@ impl Engine {
     }
 
     async fn pull_quietly(&self, image: &str, auth: &str, has_copy: bool) -> Result<()> {
-        let mut lines = self.image_pull(image, "", auth).await?;
+        let mut lines = self.pull_for(Owner::Swarm, image, "", auth)?;
         if has_copy {
             // The first line follows the manifest. A mirror that is down takes half of this time.
             let limit = 2 * self.inner.config.registries.idle_timeout;
@@ -92,6 +103,7 @@ impl Engine {
 }
 
 struct Pull<'a> {
+    owner: Owner,
     engine: &'a Engine,
     /// `None` for the best one for this host.
     platform: Option<Platform>,
@@ -212,11 +224,12 @@ impl Pull<'_> {
         if reference.digest.is_none() {
             names.push(reference.clone());
         }
+        images.claim(self.owner, id).await?;
         let mut is_new = false;
         for name in &names {
             let known = images.find(&name.name());
             if known.map_or(true, |image| image.id != id) {
-                images.name(id, name).await?;
+                images.name_for(self.owner, id, name).await?;
                 is_new = true;
             }
         }
@@ -288,7 +301,7 @@ impl Pull<'_> {
             Ok::<_, Error>(())
         });
         try_join_all(downloads).await?;
-        inner.images.add(file).await?;
+        inner.images.add_for(self.owner, file).await?;
         Ok(())
     }
 

@@ -19,6 +19,24 @@ pub(crate) struct Image {
     pub file: String,
     /// When it was last given a name.
     pub tagged: Time,
+    #[serde(default)]
+    pub owner: Owner,
+}
+
+/// For whom an image is here.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Owner {
+    /// A user has pulled, built, loaded, tagged or run it, at any time.
+    #[default]
+    User,
+    /// The node has fetched it by itself, and removes it again.
+    Swarm,
+}
+
+impl Owner {
+    pub fn is_user(self) -> bool {
+        self == Self::User
+    }
 }
 
 impl Image {

@@ -18,7 +18,7 @@ use super::images::ImageStore;
 use crate::archive::chunks::{ChunkReader, ChunkWriter, Chunks};
 use crate::error::{Doing, blocking};
 use crate::image_commands::pin::PinnedLayers;
-use crate::model::image::ImageFile;
+use crate::model::image::{ImageFile, Owner};
 
 /// A low level, because a layer is compressed again for each node.
 const ZSTD_LEVEL: i32 = 1;
@@ -122,7 +122,7 @@ impl ImageStore {
             transfers.push(self.receive_layer(diff_id, size, stream, received.clone()));
         }
         try_join_all(transfers).await?;
-        self.images().add(offer.config).await?;
+        self.images().add_for(Owner::Swarm, offer.config).await?;
         self.engine.image_event("load", id, None);
         Ok(())
     }

@@ -9,6 +9,7 @@
 //! | file trees that may be hostile | [`files`] |
 //! | Docker's syntax of names and variables | [`syntax`] |
 
+mod fetched_images;
 pub mod files;
 mod image_exchange;
 mod image_origin;

@@ -1,6 +1,8 @@
 //! The commands that a manager answers from the swarm's store: `docker swarm`, `node`, `service`, `secret` and `config`.
 
 mod anywhere;
+mod changes;
+mod deploys;
 mod encryption;
 mod engines;
 mod forward;
@@ -18,6 +20,7 @@ mod nodes;
 mod paths;
 mod policies;
 mod questions;
+mod schedules;
 mod secrets;
 mod service_status;
 mod services;
@@ -27,8 +30,11 @@ mod tasks;
 mod traffic;
 
 pub use self::anywhere::{SetAnywhere, Switched};
+pub use self::changes::Update;
+pub use self::deploys::Deploy;
 pub(crate) use self::encryption::switch_on_when_needed;
 pub use self::paths::{ListedPath, PathListing};
+pub(crate) use self::schedules::scheduled_jobs;
 pub use self::services::AuthFrom;
 pub use self::swarm::Rotate;
 pub use self::task_containers::TaskContainer;

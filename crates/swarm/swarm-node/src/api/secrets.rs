@@ -1,8 +1,9 @@
 //! `docker secret` and `docker config`.
 
 use engine_types::{Filters, Result, swarm as api};
+use swarm::versions::is_earlier;
 
-use super::lookup::{find, matches};
+use super::lookup::{Named as _, find, matches};
 use crate::node::Cluster;
 use crate::{convert, errors};
 
@@ -13,7 +14,7 @@ impl Cluster {
         Ok(view
             .secrets
             .values()
-            .filter(|s| matches(&***s, filters))
+            .filter(|s| !is_earlier(s.annotations()) && matches(&***s, filters))
             .map(|s| convert::secret_json(s))
             .collect())
     }
@@ -58,7 +59,7 @@ impl Cluster {
         Ok(view
             .configs
             .values()
-            .filter(|c| matches(&***c, filters))
+            .filter(|c| !is_earlier(c.annotations()) && matches(&***c, filters))
             .map(|c| convert::config_json(c))
             .collect())
     }

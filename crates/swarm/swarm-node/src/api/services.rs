@@ -2,16 +2,21 @@
 
 use std::sync::Arc;
 
+use engine_types::container::HostConfig;
 use engine_types::reference::is_exact;
 use engine_types::{Error, ErrorKind, Filters, Result, swarm as api};
 use raft_store::{Kind, State};
-use swarm::homes;
+use swarm::schedule::{self, Schedule};
 use swarm::task_budget::{Demand, PER_SERVICE};
+use swarm::{devices, homes};
 use swarm_wire::pb;
 
+use super::changes::Update;
+use super::deploys::Deploy;
 use super::lookup::{Named as _, find, matches};
 use super::service_status::mode;
 use crate::labels::balance::balance;
+use crate::labels::host_access;
 use crate::labels::publish::publish_options;
 use crate::node::Cluster;
 use crate::{convert, errors};
@@ -50,8 +55,19 @@ impl Cluster {
             .collect())
     }
 
-    pub async fn service(&self, id: &str, insert_defaults: bool) -> Result<api::Service> {
-        let mut service = self.find_service(id).await?;
+    /// `deploy` returns the client's own deploy of the service with an id.
+    pub async fn service(
+        &self,
+        id: &str,
+        insert_defaults: bool,
+        deploy: impl FnOnce(&str) -> Option<Deploy>,
+    ) -> Result<api::Service> {
+        let view = self.view().await?;
+        let mut service = find(&view.services, id)?;
+        // A client that asks for the defaults is about to change the spec.
+        if let Some(deploy) = deploy(&service.id).filter(|_| !insert_defaults) {
+            service = Arc::new(deploy.show(&view, &service));
+        }
         if insert_defaults {
             convert::insert_defaults(Arc::make_mut(&mut service).spec.get_or_insert_default());
         }
@@ -118,7 +134,7 @@ impl Cluster {
         rollback: bool,
         registry_auth: &str,
         auth_from: AuthFrom,
-    ) -> Result<api::ServiceUpdateResponse> {
+    ) -> Result<(api::ServiceUpdateResponse, Update)> {
         let service = self.find_service(id).await?;
         // A spec that was read from the API names its runtime.
         let is_rewritten = spec.task_template.runtime.is_empty();
@@ -149,11 +165,12 @@ impl Cluster {
             }
             add_warnings(&mut warnings, more);
         }
+        let update = Update::new(&service, &spec, rollback);
         self.control()?
             .update_service(&service.id, version, spec, rollback)
             .await
             .map_err(errors::from_status)?;
-        Ok(api::ServiceUpdateResponse { warnings })
+        Ok((api::ServiceUpdateResponse { warnings }, update))
     }
 
     pub async fn service_remove(&self, id: &str) -> Result<()> {
@@ -189,7 +206,9 @@ impl Cluster {
         let container = spec.task_template.container_spec.iter();
         let mut labels: policy::Labels =
             container.flat_map(|c| c.labels.clone()).flatten().collect();
-        if let Some(label) = [homes::LABEL, homes::WRITERS]
+        host_access::apply(&labels, &mut HostConfig::default())?;
+        check_service_labels(&spec)?;
+        if let Some(label) = [homes::LABEL, homes::WRITERS, schedule::LABEL]
             .iter()
             .find(|label| labels.contains_key(**label))
         {
@@ -274,6 +293,31 @@ fn free_name(view: &State) -> Result<String> {
         }
     }
     Ok(swarm::id::new_id())
+}
+
+/// Checks the service's own labels that Pontoon reads.
+fn check_service_labels(spec: &api::ServiceSpec) -> Result<()> {
+    let Some(labels) = &spec.annotations.labels else {
+        return Ok(());
+    };
+    if let Some(label) = devices::LABELS
+        .iter()
+        .find(|label| labels.contains_key(**label))
+    {
+        return Err(Error::invalid(format!(
+            "{label} is a label of the service's containers: write --container-label, or in a stack labels instead of deploy.labels"
+        )));
+    }
+    let Some(text) = labels.get(schedule::LABEL) else {
+        return Ok(());
+    };
+    if spec.mode.replicated_job.is_none() && spec.mode.global_job.is_none() {
+        return Err(Error::invalid(format!(
+            "label {} needs the mode replicated-job or global-job",
+            schedule::LABEL
+        )));
+    }
+    Schedule::parse(text).map(drop).map_err(Error::invalid)
 }
 
 fn add_warnings(warnings: &mut Option<Vec<String>>, more: Vec<String>) {

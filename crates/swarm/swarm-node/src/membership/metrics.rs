@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use engine_types::pontoon::ScheduledJob;
+
+use crate::api::scheduled_jobs;
 use crate::convert::{NODE_STATE, Names, TASK_STATE};
 use crate::node::Cluster;
 
@@ -21,6 +24,7 @@ pub struct Objects {
     pub networks: usize,
     pub secrets: usize,
     pub configs: usize,
+    pub scheduled_jobs: Vec<ScheduledJob>,
     /// Whether this manager leads.
     pub leader: bool,
 }
@@ -44,6 +48,7 @@ impl Cluster {
                 networks: view.networks.len(),
                 secrets: view.secrets.len(),
                 configs: view.configs.len(),
+                scheduled_jobs: scheduled_jobs(&view),
                 leader: manager.store().status().borrow().leads,
             }
         });

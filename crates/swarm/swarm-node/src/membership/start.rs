@@ -5,10 +5,12 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use cnm::model::Scope;
+use engine::toolkit::ImageStore;
 use engine_types::{Error, Result};
 use swarm::agent::{self, Agent};
 use swarm::ca::{Identity, UnlockKey};
 use swarm::manager::{self, Manager};
+use swarm_wire::pb;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tracing::warn;
@@ -22,7 +24,7 @@ use crate::api::switch_on_when_needed;
 use crate::config::Config;
 use crate::control_plane::{SwarmControlPlane, reclaim_addresses};
 use crate::encryption::encrypt_tunnels;
-use crate::images::replicate;
+use crate::images::{remove_unused, replicate};
 use crate::node::{Cluster, LocalNode, Member, Membership, OwnManager};
 use crate::peer_exchange::Contacts;
 use crate::state_file::{self, StateFile};
@@ -256,6 +258,18 @@ impl LocalNode {
             self.anywhere.clone(),
             addresses.listen,
             move || own.get().is_some(),
+        )));
+        let own = manager.clone();
+        let status = agent.status();
+        let knows_needs = move || {
+            let status = status.borrow();
+            let role = status.node.as_ref().map(pb::Node::role);
+            status.connected && (role == Some(pb::NodeRole::Worker) || own.get().is_some())
+        };
+        background.spawn(boxed::future(remove_unused(
+            ImageStore::new(&self.engine),
+            context.needed_images.clone(),
+            knows_needs,
         )));
         background.spawn(boxed::future(switch_on_when_needed(Arc::downgrade(self))));
         background.spawn(boxed::future(report_away_nodes(

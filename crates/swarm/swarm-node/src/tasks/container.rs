@@ -25,6 +25,7 @@ pub struct ContainerTask {
     context: Arc<NodeContext>,
     secrets: SecretFiles,
     image: PinnedImage,
+    _kept_images: Arc<[String]>,
     data: TaskData,
     /// The container's name.
     name: String,
@@ -43,6 +44,7 @@ impl ContainerTask {
         let secrets = context.exec_root.join("swarm").join(&task.id);
         Self {
             name: swarm::task_name(&task),
+            _kept_images: context.needed_images.keep(&task),
             data: TaskData::new(task.clone(), context.clone()),
             task,
             dependencies,

@@ -19,6 +19,7 @@ use swarm_wire::pb;
 use super::context::platform;
 use crate::convert;
 use crate::labels::balance::balance;
+use crate::labels::host_access;
 use crate::labels::publish::publish_options;
 
 pub fn container_spec(task: &pb::Task) -> Result<&pb::ContainerSpec> {
@@ -75,7 +76,7 @@ pub fn create_request(task: &pb::Task, c: &pb::ContainerSpec) -> Result<CreateRe
         exposed_ports: Some(host_ports.keys().map(|p| (p, Empty {})).collect()),
         ..Default::default()
     };
-    let host_config = HostConfig {
+    let mut host_config = HostConfig {
         mounts: json.mounts,
         network_mode: node_network(task),
         port_bindings: Some(host_ports.into_iter().collect()),
@@ -114,6 +115,7 @@ pub fn create_request(task: &pb::Task, c: &pb::ContainerSpec) -> Result<CreateRe
         },
         ..Default::default()
     };
+    host_access::apply(&c.labels, &mut host_config)?;
     Ok(CreateRequest {
         config,
         host_config: Some(host_config),

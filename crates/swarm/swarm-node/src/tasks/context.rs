@@ -19,7 +19,7 @@ use tunnel::SwarmKey;
 use super::attachments::{Attachment, Attachments};
 use crate::anywhere::Anywhere;
 use crate::data::Ledger;
-use crate::images::{Fetcher, ServedImages};
+use crate::images::{Fetcher, Needed, ServedImages};
 use crate::peer_exchange::GossipSlot;
 
 /// Seconds between the attempts to remove a network.
@@ -29,6 +29,7 @@ pub struct NodeContext {
     pub engine: Engine,
     pub ledger: Ledger,
     pub images: Arc<Fetcher>,
+    pub needed_images: Arc<Needed>,
     pub served_images: Arc<ServedImages>,
     pub networks: Controller,
     pub exec_root: PathBuf,
@@ -58,6 +59,7 @@ impl NodeContext {
         let vxlan_port = networks.vxlan_port().unwrap_or_default();
         Self {
             images: Arc::new(Fetcher::new(ImageStore::new(&engine), identity)),
+            needed_images: Arc::default(),
             served_images: Arc::new(ServedImages::new(ImageStore::new(&engine))),
             engine,
             ledger,

@@ -9,7 +9,9 @@ use ipnet::IpNet;
 use swarm::agent::{Dependencies, Executor, TaskController};
 use swarm::anywhere::Directory;
 use swarm::ca::Identity;
-use swarm::labels::{ENGINE_ID, HOST_NETWORKS, IPV6_CLIENTS, KEPT_SWITCH, MANAGER_ACCESS};
+use swarm::labels::{
+    ENGINE_ID, HOST_NETWORKS, IPV6_CLIENTS, KEPT_SWITCH, MANAGER_ACCESS, NODE_DEVICES,
+};
 use swarm_wire::pb;
 use tokio::sync::{mpsc, watch};
 use tracing::{error, warn};
@@ -23,6 +25,7 @@ use crate::anywhere::Claim;
 use crate::config::Config;
 use crate::convert;
 use crate::encryption::tunnel_keys;
+use crate::labels::host_access::host_devices;
 use crate::peer_exchange::key_ring;
 
 pub struct NodeExecutor {
@@ -42,6 +45,8 @@ impl Executor for NodeExecutor {
             .report(&self.identity, &self.addresses)
             .await;
         let kept_switch = self.context.anywhere.kept_switch().await;
+        let cdi = self.context.engine.cdi_devices().await;
+        let devices = host_devices(cdi.map_or_default(|(names, _)| names));
         let plugin = |r#type: &str, name: &str| pb::PluginDescription {
             r#type: r#type.into(),
             name: name.into(),
@@ -75,6 +80,7 @@ impl Executor for NodeExecutor {
                         HOST_NETWORKS.with(&host_networks),
                         MANAGER_ACCESS.with(&is_open),
                         ENGINE_ID.with(&self.config.engine_id),
+                        NODE_DEVICES.with(&devices),
                         report.label(),
                     ])
                     .chain(kept_switch.map(|switch| KEPT_SWITCH.with(&switch)))

@@ -12,17 +12,19 @@ use super::{Control, names};
 use crate::ext::ServiceExt;
 use crate::id::new_id;
 use crate::template::check_payload;
+use crate::versions;
 
 /// Docker's size limits: the data must be smaller.
 const SECRET_LIMIT: usize = 500 * 1024;
 const CONFIG_LIMIT: usize = 1000 * 1024;
 
 macro_rules! operations {
-    ($kind:ident, $spec:ident, $word:literal, $objects:ident, $id:ident, $check:path,
+    ($kind:ident, $spec:ident, $word:literal, $objects:ident, $id:ident, $name:ident, $check:path,
      $create:ident, $update:ident, $remove:ident) => {
         impl Control {
             pub async fn $create(&self, spec: pb::$spec) -> Result<Arc<pb::$kind>, Status> {
                 names::check_payload(spec.annotations.as_ref())?;
+                check_labels(spec.annotations.as_ref())?;
                 $check(&spec)?;
                 let id = new_id();
                 self.update(|tx| {
@@ -41,35 +43,62 @@ macro_rules! operations {
                 object.ok_or_else(|| unknown($word, &id).into())
             }
 
-            /// Updates the labels; nothing else can be changed.
+            /// Updates the labels and the content. New content for one that is in use becomes a new [version](versions).
             pub async fn $update(
                 &self,
                 id: &str,
                 version: u64,
                 spec: pb::$spec,
             ) -> Result<Arc<pb::$kind>, Status> {
-                self.update(|tx| {
-                    let object = tx
-                        .state()
-                        .$objects
-                        .get(id)
-                        .ok_or_else(|| unknown($word, id))?;
-                    let mut object = object.as_ref().clone();
-                    let old = object.spec.get_or_insert_default();
-                    let name = |a: &Option<pb::Annotations>| a.as_ref().map(|a| a.name.clone());
-                    if name(&old.annotations) != name(&spec.annotations)
-                        || !spec.data.is_empty() && spec.data != old.data
-                    {
-                        return Err(Refusal::invalid("only updates to Labels are allowed"));
-                    }
-                    old.annotations.get_or_insert_default().labels =
-                        spec.annotations.clone().unwrap_or_default().labels;
+                check_labels(spec.annotations.as_ref())?;
+                let latest = self.update(|tx| {
+                    let object = tx.state().$objects.get(id);
+                    let mut object = pb::$kind::clone(object.ok_or_else(|| unknown($word, id))?);
                     object.meta.get_or_insert_default().version =
                         Some(pb::Version { index: version });
-                    Ok(tx.update(object)?)
-                })
-                .await?;
-                let object = self.view().$objects.get(id).cloned();
+                    let old = object.spec.get_or_insert_default();
+                    let annotations = old.annotations.get_or_insert_default();
+                    let name = annotations.name.clone();
+                    if versions::is_earlier(Some(annotations)) {
+                        return Err(Refusal::invalid(format!(
+                            "{} {id} is an earlier version of {}: update that",
+                            $word,
+                            versions::name(annotations)
+                        )));
+                    }
+                    if spec.annotations.as_ref().is_none_or(|new| new.name != name) {
+                        return Err(Refusal::invalid(
+                            "only updates to Labels and Data are allowed",
+                        ));
+                    }
+                    let mut new = spec.clone();
+                    if spec.data.is_empty() || spec.data == old.data {
+                        new = old.clone();
+                        new.annotations.clone_from(&spec.annotations);
+                    } else {
+                        $check(&new)?;
+                    }
+                    if new.data == old.data || !versions::needed(tx.state()).contains(id) {
+                        *old = new;
+                        tx.update(object)?;
+                        return Ok(id.to_owned());
+                    }
+                    old.annotations = Some(pb::Annotations {
+                        name: id.to_owned(),
+                        labels: [(versions::LABEL.to_owned(), name)].into(),
+                        ..Default::default()
+                    });
+                    tx.update(object)?;
+                    let latest = new_id();
+                    tx.create(pb::$kind {
+                        id: latest.clone(),
+                        spec: Some(new),
+                        ..Default::default()
+                    })?;
+                    Ok(latest)
+                });
+                let latest = latest.await?;
+                let object = self.view().$objects.get(&latest).cloned();
                 object.ok_or_else(|| unknown($word, id).into())
             }
 
@@ -83,7 +112,10 @@ macro_rules! operations {
                     let name = spec
                         .and_then(|spec| spec.annotations.as_ref())
                         .map_or("", |a| &a.name);
-                    let refers = |c: &pb::ContainerSpec| c.$objects.iter().any(|r| r.$id == id);
+                    // A service with an earlier version takes this one at its next update.
+                    let refers = |c: &pb::ContainerSpec| {
+                        c.$objects.iter().any(|r| r.$id == id || r.$name == name)
+                    };
                     check_unused($word, name, &users(state, refers))?;
                     Ok(tx.remove(Kind::$kind, id)?)
                 })
@@ -99,6 +131,7 @@ operations!(
     "secret",
     secrets,
     secret_id,
+    secret_name,
     check_secret,
     create_secret,
     update_secret,
@@ -110,11 +143,22 @@ operations!(
     "config",
     configs,
     config_id,
+    config_name,
     check_config,
     create_config,
     update_config,
     remove_config
 );
+
+fn check_labels(annotations: Option<&pb::Annotations>) -> Result<(), Refusal> {
+    if versions::is_earlier(annotations) {
+        let label = versions::LABEL;
+        return Err(Refusal::invalid(format!(
+            "only Pontoon sets the label {label}"
+        )));
+    }
+    Ok(())
+}
 
 fn check_secret(spec: &pb::SecretSpec) -> Result<(), Refusal> {
     match &spec.driver {

@@ -4,6 +4,8 @@ use raft_store::State;
 use swarm_wire::pb;
 use swarm_wire::pb::task_spec::Runtime;
 
+use crate::versions;
+
 /// Checks that the spec's secrets and configs exist.
 pub(super) fn check_payloads_exist(state: &State, spec: &pb::ServiceSpec) -> Result<(), String> {
     let Some(Runtime::Container(container)) =
@@ -11,7 +13,9 @@ pub(super) fn check_payloads_exist(state: &State, spec: &pb::ServiceSpec) -> Res
     else {
         return Ok(());
     };
-    let name = |annotations: &Option<pb::Annotations>| annotations.as_ref().map(|a| a.name.clone());
+    let name = |annotations: &Option<pb::Annotations>| {
+        annotations.as_ref().map(|a| versions::name(a).to_owned())
+    };
     check_exist(
         "secret",
         container.secrets.iter().map(|reference| {

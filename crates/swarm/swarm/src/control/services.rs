@@ -18,6 +18,7 @@ use crate::allocator::check_addresses;
 use crate::anywhere::Switch;
 use crate::ext::{NetworkExt, ServiceExt};
 use crate::id::new_id;
+use crate::{schedule, versions};
 
 impl Control {
     pub async fn create_service(&self, spec: pb::ServiceSpec) -> Result<Arc<pb::Service>, Status> {
@@ -70,6 +71,8 @@ impl Control {
                 return Err(raft_store::Error::OutOfSequence.into());
             }
             let current = service.spec.clone().unwrap_or_default();
+            let former_schedule = schedule::text(&current).map(str::to_owned);
+            let is_forced = !rollback && force_update(&spec) > force_update(&current);
             if rollback {
                 roll_back(&mut service, current)?;
                 if let Some(spec) = &service.spec {
@@ -84,14 +87,23 @@ impl Control {
             } else {
                 check_transition(&current, &spec)?;
                 check_against(tx.state(), &spec, id)?;
+                let mut spec = spec.clone();
+                versions::take_latest(tx.state(), &service, &mut spec);
                 service.previous_spec = Some(current);
                 service.previous_spec_version = service.spec_version;
-                service.spec = Some(spec.clone());
+                service.spec = Some(spec);
                 service.spec_version = service.meta.and_then(|meta| meta.version);
                 service.update_status = None;
             }
+            let schedule = service.spec.as_ref().and_then(schedule::text);
             if let Some(status) = &mut service.job_status {
-                *status = next_job(status.job_iteration.map_or(0, |version| version.index + 1));
+                let iteration = status.job_iteration.map_or(0, |version| version.index);
+                if schedule.is_none() || is_forced {
+                    *status = next_job(iteration + 1);
+                } else if schedule != former_schedule.as_deref() {
+                    // The new schedule counts from now.
+                    *status = next_job(iteration);
+                }
             }
             Ok(tx.update(service)?)
         })
@@ -127,6 +139,10 @@ fn is_current(service: &pb::Service, version: u64) -> bool {
         )
     );
     version == present || !rolled_back && (before_spec + 1..present).contains(&version)
+}
+
+fn force_update(spec: &pb::ServiceSpec) -> u64 {
+    spec.task.as_ref().map_or(0, |task| task.force_update)
 }
 
 fn next_job(iteration: u64) -> pb::JobStatus {

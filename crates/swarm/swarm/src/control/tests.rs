@@ -398,10 +398,10 @@ async fn secrets_and_configs_are_checked_and_protected_while_in_use() {
     control.create_config(wanted).await.unwrap();
     refused(
         control
-            .update_secret(&key.id, version(&key.meta), spec("key", b"other"))
+            .update_secret(&key.id, version(&key.meta), spec("other", b"other"))
             .await,
         Code::InvalidArgument,
-        "only updates to Labels are allowed",
+        "only updates to Labels and Data are allowed",
     );
     let mut labelled = spec("key", b"");
     labelled

@@ -57,6 +57,12 @@ impl fmt::Display for Pin {
     }
 }
 
+/// Returns the id of a task's pinned image, or else the image's name.
+pub fn image_of(task: Option<&pb::TaskSpec>) -> Option<String> {
+    let container = crate::versions::container(task)?;
+    Some(Pin::of_container(container).map_or_else(|| container.image.clone(), |pin| pin.id))
+}
+
 /// Lists the images that services run or can roll back to, each with its service's name.
 pub fn pins_of_services(state: &State) -> impl Iterator<Item = (&str, Pin)> {
     let services = state.services.values();

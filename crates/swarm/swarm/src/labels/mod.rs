@@ -5,7 +5,7 @@
 
 mod values;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 
 use ipnet::IpNet;
@@ -46,6 +46,11 @@ pub const MANAGER_ACCESS: Label<bool> = Label::new("pontoon.manager-access");
 /// On an engine: its id, which belongs to its data root. A manager of 0.6.0 takes a node without it for an old one.
 pub const ENGINE_ID: Label<String> = Label::new("pontoon.engine-id");
 
+/// On an engine: the paths of its host's devices, and its CDI devices.
+pub const NODE_DEVICES: Label<BTreeSet<String>> = Label::new("pontoon.node-devices");
+
+/// On a task: the image to which its service would roll back.
+pub const ROLLBACK_IMAGE: &str = "pontoon.rollback-image";
 /// On a task: its [`Marks`](crate::homes::Marks), in JSON.
 pub(crate) const DATA_MARKS: &str = "pontoon.data";
 
@@ -64,6 +69,8 @@ fn is_internal(name: &str) -> bool {
         HOST_NETWORKS.name,
         MANAGER_ACCESS.name,
         ENGINE_ID.name,
+        NODE_DEVICES.name,
+        ROLLBACK_IMAGE,
         DATA_MARKS,
     ];
     names.contains(&name) || name.starts_with(JOIN_TOKEN)

@@ -1,5 +1,6 @@
 //! The values of the labels, and their text.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -40,6 +41,16 @@ impl Value for String {
 
     fn encode(&self, _: &str) -> String {
         self.clone()
+    }
+}
+
+impl Value for BTreeSet<String> {
+    fn decode(text: &str) -> Option<Self> {
+        Some(text.split(',').map(str::to_owned).collect())
+    }
+
+    fn encode(&self, _: &str) -> String {
+        Vec::from_iter(self.iter().map(String::as_str)).join(",")
     }
 }
 

@@ -10,6 +10,7 @@ use super::memory::Memory;
 use super::restart::restart;
 use super::{slots, task, update};
 use crate::constraint;
+use crate::devices::Needs;
 use crate::ext::{NodeExt, ServiceExt, TaskExt};
 use crate::pass::Pass;
 
@@ -18,8 +19,10 @@ pub fn node_filter(service: &pb::Service) -> impl Fn(&pb::Node) -> bool + use<> 
     let placement = service.task_spec().and_then(|spec| spec.placement.as_ref());
     let constraints = placement.map_or(&[][..], |placement| &placement.constraints);
     let constraints = constraint::parse(constraints).unwrap_or_default();
+    let devices = Needs::of(service.task_spec());
     move |node| {
         !node.evicts_tasks()
+            && devices.missing_on(node).is_none()
             && constraints
                 .iter()
                 .all(|constraint| constraint.matches(node))

@@ -12,12 +12,12 @@ use super::global::{is_paused, node_filter};
 use super::memory::Memory;
 use super::restart::restart;
 use super::slots::{Key, is_global};
-use super::{slots, task};
+use super::{scheduled, slots, task};
 use crate::ext::{NodeExt, TaskExt};
 use crate::pass::Pass;
 use crate::task_budget;
 
-/// Each update of the service runs the job again, as a new iteration.
+/// Each update of the service runs the job again, as a new iteration, unless it has a [schedule](scheduled).
 pub fn reconcile(
     memory: &mut Memory,
     pass: &mut Pass,
@@ -60,6 +60,9 @@ pub fn reconcile(
         if !tasks.is_empty() {
             used.insert(key);
         }
+    }
+    if scheduled::is_held(pass.state(), service) {
+        return Ok(());
     }
     let free: Vec<Key> = match service.spec.as_ref().and_then(|spec| spec.mode.as_ref()) {
         Some(Mode::ReplicatedJob(_)) if task_budget::is_exceeded_by(&state, service) => Vec::new(),

@@ -1,6 +1,6 @@
 //! What the orchestrator remembers between passes. A new leader starts without it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use super::progress::Progress;
@@ -11,6 +11,8 @@ pub struct Memory {
     pub starts: DelayedStarts,
     /// Rolling updates in progress, by service. A new leader begins them anew with the remaining slots, as SwarmKit's does.
     pub updates: BTreeMap<String, Progress>,
+    /// The services with a task that waits for its successor on a drained node.
+    pub handovers: BTreeSet<String>,
     /// When to reconcile a service even if nothing changes.
     next_runs: BTreeMap<String, SystemTime>,
 }

@@ -15,14 +15,17 @@
 mod blocked_update;
 mod constraint_enforcer;
 mod global;
+mod handover;
 mod job;
 mod leaving;
 mod memory;
+mod outcome;
 mod progress;
 mod reaper;
 mod replicated;
 mod restart;
 mod restart_policy;
+mod scheduled;
 mod slots;
 mod stack_names;
 mod starts;
@@ -39,11 +42,13 @@ use swarm_wire::pb::service_spec::Mode;
 
 pub use self::leaving::{Survey, assess_leaving, written_folders};
 use self::memory::Memory;
+pub use self::outcome::{Outcome, outcome};
+pub use self::scheduled::{Run, last_run};
 use self::slots::is_global;
 use self::stack_names::StackNames;
 use crate::ext::{TaskExt, takes_same_tasks};
 use crate::pass::Pass;
-use crate::{homes, images, task_budget};
+use crate::{homes, images, records, task_budget, versions};
 
 /// Collects what has changed, and reconciles it in [`Self::run`].
 #[derive(Default)]
@@ -55,6 +60,7 @@ pub struct Orchestrator {
     reported: BTreeSet<String>,
     nodes: BTreeSet<String>,
     tasks_without_service: BTreeSet<String>,
+    versions: versions::Upkeep,
     homes: homes::Upkeep,
     memory: Memory,
     stack_names: StackNames,
@@ -68,6 +74,7 @@ impl Orchestrator {
         if self.is_progress(change) {
             return;
         }
+        self.versions.handle_change(change);
         if let Change::Updated {
             old: Object::Node(old),
             new: Object::Node(new),
@@ -89,11 +96,17 @@ impl Orchestrator {
             Object::Node(node) => {
                 self.nodes.insert(node.id.clone());
             }
+            Object::Resource(record) if let Some(id) = records::changed_service(record) => {
+                // The record may have come after the removal of its service.
+                if matches!(change, Change::Created(_)) {
+                    self.services.insert(id.to_owned());
+                }
+            }
             _ => self.homes.handle_change(change),
         }
     }
 
-    /// Whether a task has only come closer to running, so that its service needs nothing. Only updates,
+    /// Whether a task has only come closer to running, so that its service needs nothing. Only updates, handovers,
     /// delayed starts and homes wait for that.
     fn is_progress(&self, change: &Change) -> bool {
         let Change::Updated {
@@ -112,6 +125,7 @@ impl Orchestrator {
             && !old.ended()
             && !new.ended()
             && !self.memory.updates.contains_key(&new.service_id)
+            && !self.memory.handovers.contains(&new.service_id)
     }
 
     /// Returns when to run again even if nothing changes.
@@ -129,6 +143,7 @@ impl Orchestrator {
         if pass.is_full() {
             return Ok(());
         }
+        self.versions.run(pass)?;
         self.services.extend(self.homes.run(pass, &self.nodes)?);
         for id in std::mem::take(&mut self.nodes) {
             constraint_enforcer::run(pass, &id)?;
@@ -191,11 +206,13 @@ impl Orchestrator {
 
     fn reconcile(&mut self, pass: &mut Pass, id: &str) -> Result<(), Error> {
         let memory = &mut self.memory;
+        memory.handovers.remove(id);
         homes::settle_new_copies(pass, id)?;
         let Some(service) = pass.state().services.get(id).cloned() else {
             memory.updates.remove(id);
             self.reported.remove(id);
             images::forget_builds(pass, id)?;
+            records::remove(pass, &records::of_changes(id))?;
             homes::Upkeep::forget_service(pass, id)?;
             return reaper::reap_removed_service(pass, id);
         };
@@ -216,6 +233,7 @@ impl Orchestrator {
             Some(Mode::Global(_)) => global::reconcile(memory, pass, &service)?,
             Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)) => {
                 job::reconcile(memory, pass, &service)?;
+                scheduled::run_if_due(memory, pass, &service)?;
             }
             None => return Ok(()),
         }

@@ -11,7 +11,7 @@ use swarm_wire::pb::service_spec::Mode;
 use super::memory::Memory;
 use super::restart::restart;
 use super::slots::{Key, Tasks};
-use super::{restart_policy, slots, task, update};
+use super::{handover, restart_policy, slots, task, update};
 use crate::allocator::reserved_addresses;
 use crate::ext::{NodeExt, TaskExt};
 use crate::pass::Pass;
@@ -31,6 +31,12 @@ pub fn reconcile(
     {
         if pass.is_full() {
             return Ok(());
+        }
+        if handover::is_leaving(&state, &atlas, service, task) {
+            let mut others = by_slot[&slots::key(service, task)].clone();
+            others.retain(|other| other.should_run() && other.id != task.id);
+            handover::advance(memory, pass, service, task, &others)?;
+            continue;
         }
         let node = state.nodes.get(&task.node_id);
         let evicted = !task.node_id.is_empty()
@@ -105,6 +111,10 @@ pub fn reconcile(
             return Ok(());
         }
         pass.set_desired(&task.id, pb::TaskState::Remove)?;
+    }
+    // A slot with two tasks would begin an update.
+    for tasks in slots.live.values_mut() {
+        tasks.retain(|task| !handover::is_leaving(&state, &atlas, service, task));
     }
     update::run(memory, pass, service, &slots.live)
 }

@@ -8,6 +8,8 @@ use swarm_wire::pb;
 use crate::constraint;
 use crate::ext::{ServiceExt, TaskExt};
 use crate::homes;
+use crate::images::image_of;
+use crate::labels::ROLLBACK_IMAGE;
 use crate::pass::Pass;
 
 /// Creates a task in a slot, or on a node for a global service. Returns its id.
@@ -45,6 +47,13 @@ pub fn create(
         job_iteration: service.job_status.and_then(|status| status.job_iteration),
         ..Default::default()
     };
+    let previous = service.previous_spec.as_ref();
+    if let Some(image) = image_of(previous.and_then(|spec| spec.task.as_ref()))
+        && Some(&image) != image_of(task.spec.as_ref()).as_ref()
+    {
+        let labels = &mut task.annotations.get_or_insert_default().labels;
+        labels.insert(ROLLBACK_IMAGE.into(), image);
+    }
     homes::expect_volumes(pass.state(), service, &mut task);
     pass.tx.create(task)?;
     Ok(id)

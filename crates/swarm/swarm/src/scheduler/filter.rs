@@ -9,6 +9,7 @@ use super::load::{self, Load};
 use super::{generic, policies};
 use crate::anywhere::Report;
 use crate::constraint::{self, Constraint};
+use crate::devices::Needs;
 use crate::ext::{NetworkExt, NodeExt, TaskExt};
 use crate::images::{Pin, runs_architecture};
 
@@ -21,6 +22,8 @@ pub enum Refusal {
     Resources,
     /// With the kind and the name of the first one that is missing.
     Plugin(String),
+    /// With what is missing.
+    Device(String),
     Network,
     Policy,
     Constraint,
@@ -41,6 +44,7 @@ pub struct Filters<'a> {
     host_ports: BTreeSet<(i32, u32)>,
     generic: Vec<pb::GenericResource>,
     pin: Option<Pin>,
+    devices: Needs,
     /// Docker cannot create one of its networks.
     needs_pontoon: bool,
     /// It is only worked out in a swarm with a node of Docker.
@@ -58,6 +62,7 @@ impl<'a> Filters<'a> {
             host_ports: load::host_ports(task),
             generic: generic::reserved(task),
             pin: Pin::of(task.spec.as_ref()),
+            devices: Needs::of(task.spec.as_ref()),
             needs_pontoon: task
                 .networks
                 .iter()
@@ -75,6 +80,8 @@ impl<'a> Filters<'a> {
             Some(Refusal::Resources)
         } else if let Some(plugin) = self.missing_plugin(node) {
             Some(Refusal::Plugin(plugin))
+        } else if let Some(device) = self.devices.missing_on(node) {
+            Some(Refusal::Device(device))
         } else if self.needs_pontoon && !node.runs_pontoon() {
             Some(Refusal::Network)
         } else if !node.runs_pontoon() && self.has_policy() {
@@ -259,6 +266,7 @@ impl Refusal {
             Self::NotReady => format!("{nodes} not available for new tasks"),
             Self::Resources => format!("insufficient resources on {nodes}"),
             Self::Plugin(plugin) => format!("missing plugin on {nodes}: {plugin:.300}"),
+            Self::Device(device) => format!("missing on {nodes}: {device:.300}"),
             Self::Network => format!("network that Docker's engine cannot make on {nodes}"),
             Self::Policy => format!("Docker enforces no policy on {nodes}"),
             Self::Constraint => format!("scheduling constraints not satisfied on {nodes}"),
