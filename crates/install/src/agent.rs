@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::host::{
-    self, Journal, Manual, MeshSettings, OWN_PROGRAM, Step, beside_docker, engine_in_mesh, packages,
+    self, Edit, Journal, Manual, MeshSettings, OWN_PROGRAM, SettingChanges, Step, beside_docker,
+    engine_in_mesh, packages,
 };
 use crate::ports;
 use crate::protocol::{
@@ -20,12 +21,19 @@ use crate::protocol::{
 };
 use crate::run::{call, is_installed};
 
+const NO_SERVICE: &str = "this node's daemon does not run as pontoon.service";
+
+/// Checks new settings, and returns the change of the file if there is one.
+type PlanSettings = fn(&SettingChanges) -> Result<Option<Edit>>;
+
 struct Agent {
     manual: Manual,
     /// The runc of the release, unless the host has it already.
     runc: Option<Vec<u8>>,
     mesh_settings: fn() -> Result<MeshSettings>,
+    plan_settings: PlanSettings,
     journal: Journal,
+    has_changed_settings: bool,
     /// The engine's former settings, and their change.
     mesh_change: Option<(MeshSettings, Journal)>,
     has_joined: bool,
@@ -40,12 +48,18 @@ struct Agent {
 }
 
 /// Returns when standard input ends.
-pub async fn serve(manual: Manual, mesh_settings: fn() -> Result<MeshSettings>) -> Result<()> {
+pub async fn serve(
+    manual: Manual,
+    mesh_settings: fn() -> Result<MeshSettings>,
+    plan_settings: PlanSettings,
+) -> Result<()> {
     let mut agent = Agent {
         manual,
         runc: None,
         mesh_settings,
+        plan_settings,
         journal: Journal::new(progress),
+        has_changed_settings: false,
         mesh_change: None,
         has_joined: false,
         has_added_service: false,
@@ -202,6 +216,17 @@ impl Agent {
             Request::Release => return Ok(running_release().await?.into()),
             Request::Inspect => return Ok(json!(self.inspect().await?)),
             Request::Upgrade => self.upgrade().await?,
+            Request::CheckSettings(changes) => {
+                self.check_restart().await?;
+                return Ok((self.plan_settings)(&changes)?.is_some().into());
+            }
+            Request::ChangeSettings(changes) => {
+                if let Some(edit) = (self.plan_settings)(&changes)? {
+                    self.is_pending = true;
+                    self.has_changed_settings = true;
+                    self.journal.apply(&edit.steps())?;
+                }
+            }
             Request::CheckRemoval => {
                 self.lock()?;
                 self.plan_removal()?;
@@ -333,6 +358,18 @@ impl Agent {
         bail!("{error:#}\nThe former program does not start either, so the new one stays")
     }
 
+    /// Only a program of the daemon's own release can tell which settings that accepts.
+    async fn check_restart(&mut self) -> Result<()> {
+        self.lock()?;
+        let running = running_release().await?;
+        ensure!(
+            running == env!("CARGO_PKG_VERSION"),
+            "it runs Pontoon {running}: use that release's program, or run pontoon node upgrade first"
+        );
+        ensure!(host::is_running(), NO_SERVICE);
+        host::check_restart()
+    }
+
     async fn inspect(&mut self) -> Result<Installed> {
         self.lock()?;
         if beside_docker::is_installed() {
@@ -345,10 +382,7 @@ impl Agent {
         let running = running_release().await?;
         host::refuse_downgrade(&running)?;
         host::check_peer(&running)?;
-        ensure!(
-            host::is_running(),
-            "this node's daemon does not run as pontoon.service"
-        );
+        ensure!(host::is_running(), NO_SERVICE);
         if host::runs_this_program(host::SERVICE) {
             return Ok(Installed::Current);
         }
@@ -364,6 +398,10 @@ impl Agent {
 
     async fn undo(&mut self) -> Result<()> {
         self.is_pending = false;
+        if std::mem::take(&mut self.has_changed_settings) {
+            self.journal.undo()?;
+            return self.journal.apply(&[Step::Restart]);
+        }
         if std::mem::take(&mut self.has_added_service) {
             return beside_docker::remove(false, progress).await;
         }

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, Lines};
 
+use crate::host::SettingChanges;
+
 #[derive(Serialize, Deserialize)]
 pub enum Request {
     Api(ApiCall),
@@ -68,6 +70,10 @@ pub enum Request {
     Inspect,
     /// Replaces the installed program.
     Upgrade,
+    /// Fails if the daemon could not restart with these settings. Answered by whether they differ from the present ones.
+    CheckSettings(SettingChanges),
+    /// Writes them, and restarts the daemon.
+    ChangeSettings(SettingChanges),
     /// Fails if Pontoon could not be removed.
     CheckRemoval,
     /// Removes Pontoon, or its package. The data root stays.

@@ -74,11 +74,36 @@ pub fn routes() -> Router<Api> {
         .route("/pontoon/approve-node", post(approve_node))
 }
 
+/// On a manager, turns a task's name such as `web.2` into that of its container, and adds its node's id.
+fn container_or_task(api: &Api, reference: &str) -> Result<(String, Option<String>), Error> {
+    let local = api.backend.engine.resolve(reference);
+    if local.is_err_and(|error| error.kind == ErrorKind::NotFound)
+        && let Some(task) = api.backend.cluster.task_container(reference)?
+    {
+        return Ok((task.name, Some(task.node_id)));
+    }
+    Ok((reference.to_owned(), None))
+}
+
+/// Like [`container_or_task`], but fails for a task of another node.
+fn own_container(api: &Api, reference: &str) -> Result<String, Error> {
+    match container_or_task(api, reference)? {
+        (name, Some(node)) if api.backend.engine.resolve(&name).is_err() => {
+            Err(Error::invalid(format!(
+                "{reference} is a task of node {node}: run the command there, with the name {name}"
+            )))
+        }
+        (name, _) => Ok(name),
+    }
+}
+
 async fn explain(State(api): State<Api>, params: Params) -> Reply {
-    let from = params.required("from")?;
-    let to = params.required("to")?;
+    let (from, from_node) = container_or_task(&api, params.required("from")?)?;
+    let (to, _) = container_or_task(&api, params.required("to")?)?;
+    let (from, to) = (&from, &to);
     let (backend, port) = (&api.backend, params.optional("port"));
-    ok(&match (params.optional("node"), &backend.mesh) {
+    let node = params.optional("node").or(from_node.as_deref());
+    ok(&match (node, &backend.mesh) {
         (Some(host), Some(mesh)) => mesh.explain(host, from, to, port).await?,
         (Some(node), None) => backend.cluster.explain(node, from, to, port).await?,
         (None, _) => backend.engine.explain(from, to, port).await?,
@@ -159,15 +184,15 @@ async fn attach(State(api): State<Api>, params: Params) -> Reply {
         mac: text("mac"),
     };
     let engine = &api.backend.engine;
-    ok(&engine
-        .attach_interface(params.text("container"), request)
-        .await?)
+    let container = own_container(&api, params.text("container"))?;
+    ok(&engine.attach_interface(&container, request).await?)
 }
 
 async fn detach(State(api): State<Api>, params: Params) -> Reply {
     let engine = &api.backend.engine;
+    let container = own_container(&api, params.text("container"))?;
     engine
-        .detach_interface(params.text("container"), params.text("interface"))
+        .detach_interface(&container, params.text("interface"))
         .await?;
     no_content()
 }

@@ -31,6 +31,7 @@ pub fn routes() -> Router<Api> {
         .route("/containers/{id}/rename", post(rename))
         .route("/containers/{id}/stats", get(stats))
         .route("/containers/{id}/{*action}", any(act))
+        .route("/pontoon/explain", get(explain))
 }
 
 /// Returns a container's node and its path there. Also takes a link's name, `parent/alias`.
@@ -195,6 +196,23 @@ async fn rename(
     Ok(listing::note_change(&api, &found.node)
         .await
         .attach(response))
+}
+
+/// Takes the containers of all nodes. What is no container's name is left to the first one's resolver.
+async fn explain(State(api): State<Api>, nodes: Nodes, params: Params) -> Reply {
+    let (from, to) = (params.required("from")?, params.required("to")?);
+    let target = find::search(&api, &nodes, Kind::Container, to, Need::KnownHolders).await;
+    let target = target.and_then(find::Search::one);
+    let to = target.as_ref().map_or(to, |found| &found.name);
+    let (node, from) = match params.optional("node") {
+        Some(node) => (node.to_owned(), from.to_owned()),
+        None => {
+            let (node, id) = find::container(&api, &nodes, from).await?;
+            (node.id, id)
+        }
+    };
+    let port = params.optional("port");
+    ok(&api.backend.cluster.explain(&node, &from, to, port).await?)
 }
 
 async fn commit(State(api): State<Api>, nodes: Nodes, params: Params, request: Request) -> Reply {

@@ -14,6 +14,7 @@ use serde_json::{Map, Value, json};
 
 use super::beside_docker::UNHEARD;
 use super::files::File;
+use super::settings::read_settings;
 use super::steps::{Journal, Step, check_restart, is_running, remove_folders};
 use super::versions::check_peer;
 use crate::protocol::{ApiCall, Membership, ask, get, release};
@@ -35,20 +36,6 @@ pub struct MeshSettings {
 }
 
 impl MeshSettings {
-    fn read_file(&self) -> Result<Map<String, Value>> {
-        let failed = || format!("cannot read {}", self.file.display());
-        if !self.file.exists() {
-            return Ok(Map::new());
-        }
-        let text = disk::read_text(&self.file).with_context(failed)?;
-        if text.trim().is_empty() {
-            return Ok(Map::new());
-        }
-        disk::parse_json(&text)
-            .and_then(serde_json::from_value)
-            .with_context(failed)
-    }
-
     fn file_with(&self, keys: Map<String, Value>) -> File {
         File::edited(&self.file, format!("{:#}\n", Value::from(keys)))
     }
@@ -123,7 +110,7 @@ pub(crate) async fn check(settings: &MeshSettings) -> Result<Option<Membership>>
 
 pub(crate) fn plan_joining(settings: &MeshSettings, membership: &Membership) -> Result<[Step; 2]> {
     let password = File::secret(PASSWORD, &format!("{}\n", membership.password));
-    let mut keys = settings.read_file()?;
+    let mut keys = read_settings(&settings.file)?;
     keys.insert(HOSTS_KEY.into(), json!(membership.via));
     keys.insert(PASSWORD_KEY.into(), PASSWORD.into());
     Ok([
@@ -153,7 +140,7 @@ pub(crate) async fn check_leaving(
     if settings.hosts.is_empty() {
         ensure!(settings.identity().exists(), "this host is in no mesh");
     } else {
-        let keys = settings.read_file()?;
+        let keys = read_settings(&settings.file)?;
         let file = settings.file.display();
         ensure!(
             keys.contains_key(HOSTS_KEY) && keys.contains_key(PASSWORD_KEY),
@@ -204,7 +191,7 @@ pub(crate) async fn leave(settings: &MeshSettings, force: bool, report: fn(Strin
     let connected = check_leaving(settings, force).await?;
     let mut journal = Journal::new(report);
     if !settings.hosts.is_empty() {
-        let mut keys = settings.read_file()?;
+        let mut keys = read_settings(&settings.file)?;
         keys.remove(HOSTS_KEY);
         keys.remove(PASSWORD_KEY);
         journal.apply(&[Step::Write(vec![settings.file_with(keys)])])?;

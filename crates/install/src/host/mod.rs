@@ -6,6 +6,7 @@ pub(crate) mod engine_in_mesh;
 mod files;
 pub(crate) mod packages;
 pub mod runc;
+mod settings;
 mod steps;
 mod versions;
 
@@ -20,6 +21,7 @@ pub use self::engine_in_mesh::MeshSettings;
 pub(crate) use self::files::OWN_PROGRAM;
 pub use self::files::{Manual, stage};
 use self::files::{PREFIX, PROGRAM};
+pub use self::settings::{Edit, SettingChanges, read_settings};
 use self::steps::DOCKERS_SOCKET;
 pub use self::steps::{Journal, Step, is_running};
 pub(crate) use self::steps::{SERVICE, check_restart};

@@ -1,4 +1,4 @@
-//! What an upgrade has to do on one host.
+//! What an upgrade or a change of settings has to do on one host.
 
 use std::path::PathBuf;
 
@@ -7,12 +7,18 @@ use anyhow::{Context as _, Result};
 use super::release::Platform;
 use super::remote::Remote;
 use super::terminal::report;
+use crate::host::SettingChanges;
 use crate::protocol::{Installed, Request};
 
 pub enum Action {
-    Nothing,
+    /// With what the host has already.
+    Nothing(&'static str),
+    ChangeSettings(SettingChanges),
     ReplaceProgram,
-    InstallPackage { format: String, file: PathBuf },
+    InstallPackage {
+        format: String,
+        file: PathBuf,
+    },
 }
 
 impl Action {
@@ -20,7 +26,7 @@ impl Action {
     pub async fn choose(remote: &mut Remote, platform: &Platform) -> Result<Self> {
         Ok(
             match serde_json::from_value(remote.ask(Request::Inspect).await?)? {
-                Installed::Current => Self::Nothing,
+                Installed::Current => Self::Nothing("this program"),
                 Installed::Program => Self::ReplaceProgram,
                 Installed::Package { format } => Self::InstallPackage {
                     file: platform.package(&format)?,
@@ -30,9 +36,20 @@ impl Action {
         )
     }
 
+    /// Fails if the host's daemon would not start with them.
+    pub async fn for_settings(remote: &mut Remote, changes: &SettingChanges) -> Result<Self> {
+        if remote.ask(Request::CheckSettings(changes.clone())).await? == true {
+            return Ok(Self::ChangeSettings(changes.clone()));
+        }
+        Ok(Self::Nothing("these settings"))
+    }
+
     pub async fn apply(&self, remote: &mut Remote) -> Result<()> {
         match self {
-            Self::Nothing => report(&remote.name, "has this program already"),
+            Self::Nothing(what) => report(&remote.name, &format!("has {what} already")),
+            Self::ChangeSettings(changes) => {
+                remote.ask(Request::ChangeSettings(changes.clone())).await?;
+            }
             Self::ReplaceProgram => {
                 remote.ask(Request::Upgrade).await?;
             }

@@ -127,7 +127,8 @@ impl Leave {
         host: &str,
         access: &Access,
     ) -> Result<(Remote, Node)> {
-        let login = Login::named_or_here(host);
+        let listed = Login::of_node(host, &manager.nodes().await?)?;
+        let login = listed.unwrap_or_else(|| Login::named_or_here(host));
         let connected = access.connect_as(&login).await;
         let (mut remote, _) = connected
             .map_err(|error| anyhow!("{error:#}. If it is gone for good, run pontoon node rm"))?;

@@ -1,4 +1,4 @@
-//! `pontoon node upgrade`. Every node gets the program and is checked before the first one changes.
+//! `pontoon node upgrade` and `set`. Every node is checked before the first one changes.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use super::logins::Login;
 use super::manager::{Manager, address, wait};
 use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
-use crate::host::check_nodes;
-use crate::protocol::release;
+use crate::host::{SettingChanges, check_nodes};
+use crate::protocol::{Request, release};
 
 const AT_ONCE: usize = 32;
 const LOCKED: &str = "it is locked: run docker swarm unlock on it";
@@ -23,6 +23,8 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub struct Upgrade {
     /// Without any, all nodes are upgraded.
     pub hosts: Vec<String>,
+    /// The nodes get these instead of the program.
+    pub settings: Option<SettingChanges>,
     pub manager: String,
     pub timeout: Duration,
 }
@@ -40,7 +42,7 @@ impl Node {
     }
 
     fn restarts_a_manager(&self) -> bool {
-        self.is_manager() && !matches!(self.action, Action::Nothing)
+        self.is_manager() && !matches!(self.action, Action::Nothing(_))
     }
 
     async fn check_state(&mut self, manager: &Manager) -> Result<()> {
@@ -126,7 +128,7 @@ impl Upgrade {
         nodes: &mut Vec<Node>,
     ) -> Result<()> {
         let hosts = self.hosts(manager).await?;
-        let prepared = stream::iter(&hosts).map(|host| prepare(manager, host, access));
+        let prepared = stream::iter(&hosts).map(|host| self.prepare(manager, host, access));
         let prepared: Vec<_> = prepared.buffered(AT_ONCE).collect().await;
         for (host, node) in hosts.iter().zip(prepared) {
             match node {
@@ -176,7 +178,10 @@ impl Upgrade {
         let nodes = manager.nodes().await?;
         check_nodes(&nodes).context("no node was changed")?;
         if !self.hosts.is_empty() {
-            return Ok(self.hosts.iter().map(|host| Login::named(host)).collect());
+            let login = |host: &String| {
+                Ok(Login::of_node(host, &nodes)?.unwrap_or_else(|| Login::named(host)))
+            };
+            return self.hosts.iter().map(login).collect();
         }
         let mut hosts = Vec::new();
         check_former_entries(&nodes)?;
@@ -203,28 +208,56 @@ impl Upgrade {
         }
         let mut peers = node.remote.try_tunnels().await?;
         peers.retain(|peer| peer.answers);
-        node.action.apply(&mut node.remote).await?;
-        let is_back = wait(self.timeout, async || {
-            node.check_state(manager).await?;
-            node.check_overlay(manager, &peers).await
-        });
-        is_back.await.context("it has not come back")?;
+        let mut result = node.action.apply(&mut node.remote).await;
+        if result.is_ok() {
+            result = self.wait_until_back(manager, node, &peers).await;
+        }
+        if let Action::ChangeSettings(_) = node.action {
+            if let Err(error) = &result {
+                let restored = async {
+                    node.remote.ask(Request::Undo).await?;
+                    self.wait_until_back(manager, node, &peers).await
+                };
+                match restored.await {
+                    Ok(()) => bail!("{error:#}\nIt runs with its former settings again"),
+                    Err(second) => bail!("{error:#}\nThe undo has failed too: {second:#}"),
+                }
+            }
+            node.remote.ask(Request::Keep).await?;
+        }
+        result?;
         report(&node.remote.name, &format!("ready, with {VERSION}"));
         Ok(())
     }
-}
 
-async fn prepare(manager: &Manager, login: &Login, access: &Access) -> Result<Node> {
-    let (mut remote, platform) = access.connect_as(login).await?;
-    let action = Action::choose(&mut remote, platform).await?;
-    let own = remote.membership().await?;
-    ensure!(own.local_node_state != "locked", LOCKED);
-    let listed = manager.node(&own.node_id).await?;
-    Ok(Node {
-        remote,
-        listed,
-        action,
-    })
+    async fn wait_until_back(
+        &self,
+        manager: &Manager,
+        node: &mut Node,
+        peers: &[Tunnel],
+    ) -> Result<()> {
+        let is_back = wait(self.timeout, async || {
+            node.check_state(manager).await?;
+            node.check_overlay(manager, peers).await
+        });
+        is_back.await.context("it has not come back")
+    }
+
+    async fn prepare(&self, manager: &Manager, login: &Login, access: &Access) -> Result<Node> {
+        let (mut remote, platform) = access.connect_as(login).await?;
+        let action = match &self.settings {
+            Some(changes) => Action::for_settings(&mut remote, changes).await?,
+            None => Action::choose(&mut remote, platform).await?,
+        };
+        let own = remote.membership().await?;
+        ensure!(own.local_node_state != "locked", LOCKED);
+        let listed = manager.node(&own.node_id).await?;
+        Ok(Node {
+            remote,
+            listed,
+            action,
+        })
+    }
 }
 
 #[test]

@@ -18,10 +18,10 @@ pub fn command() -> Command {
                      reports the first problem with advice. It names the firewall rule that drops the packet, and the rule of a policy that decides.\n\n\
                      Exits with status 1 if there is a problem.",
                 )
-                .arg(arg("from", "Container on this host, by name or id"))
+                .arg(arg("from", "Container on this host, by name or id. On a manager, also a task on any node, such as web.2"))
                 .arg(arg(
                     "to",
-                    "What it should reach: a container on this host, or any name or address that it would connect to",
+                    "What it should reach: such a container or task, or any name or address that it would connect to",
                 ))
                 .arg(Arg::new("port").help("Try this port instead of a ping: 80, 80/tcp or 53/udp"))
                 .arg(host_arg())

@@ -7,11 +7,15 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use install::host::SettingChanges;
 use install::nodes::{Access, Add, Leave, Release, Upgrade, interruptible, remove_node};
+use serde_json::Value;
 
 use super::client::{self, host_arg};
 use super::node_ls;
 use super::swarm::seconds;
+
+const NODES: &str = "Nodes, as ssh or docker node ls names them [default: all, as node add has reached them, or else at their addresses in the swarm]";
 
 pub fn command() -> Command {
     let hosts = hosts_arg();
@@ -43,7 +47,24 @@ pub fn command() -> Command {
              Then upgrades one after the other, managers last, and stops at the first that does not \
              come back. Containers keep running. A node with a .deb or .rpm gets the new package, which needs --from.",
         )
-        .arg(hosts.clone().help("Nodes, as ssh names them [default: all, as node add has reached them, or else at their addresses in the swarm]"));
+        .arg(hosts.clone().help(NODES));
+    let set = Command::new("set")
+        .about("Change settings in the daemon.json of the swarm's nodes, over ssh")
+        .long_about(
+            "Change settings in the daemon.json of the swarm's nodes, over ssh.\n\n\
+             Checks the new settings on all nodes first. Then restarts one daemon after the other, managers last. Containers keep \
+             running. A node that does not come back gets its former settings again, and the command stops there.",
+        )
+        .arg(
+            Arg::new("settings")
+                .value_name("KEY=VALUE")
+                .num_args(1..)
+                .value_parser(setting)
+                .required_unless_present("unset")
+                .help("Key of daemon.json, and its whole new value as JSON or plain text, such as 'dns=[\"10.0.0.2\"]' or log-driver=journald"),
+        )
+        .arg(Arg::new("unset").long("unset").value_name("KEY").action(ArgAction::Append).help("Remove this key"))
+        .arg(hosts.clone().long("node").num_args(1).action(ArgAction::Append).help(NODES));
     let leave = Command::new("leave")
         .about("Drain nodes, take them out of the swarm and remove Pontoon from them, over ssh")
         .long_about(
@@ -52,7 +73,7 @@ pub fn command() -> Command {
              stay in the swarm and get their former availability. A manager is demoted. Images, volumes and settings stay on the hosts.\n\n\
              To end a swarm, name all its nodes and add --force.",
         )
-        .arg(hosts.required(true).help("Nodes, as ssh names them; localhost for this one"))
+        .arg(hosts.required(true).help("Nodes, as ssh or docker node ls names them; localhost for this one"))
         .arg(Arg::new("move-to").long("move-to").value_name("NODE").help("First move the services that have data there to this node, with their data"))
         .arg(flag("force").help("Also if a container or job would end for good, a service has data there, or a task runs nowhere else"));
     let remove = Command::new("rm")
@@ -65,11 +86,12 @@ pub fn command() -> Command {
     let manager = host_arg().help("Manager to ask: unix:///path, tcp://host:port or ssh://user@host [default: this host's daemon, or else that of Docker's context]");
     let over_ssh = |command: Command| command.arg(&manager).args(ssh_args()).arg(timeout_arg());
     Command::new("node")
-        .about("Add, upgrade, list and remove the nodes of a swarm")
+        .about("Add, upgrade, configure, list and remove the nodes of a swarm")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(over_ssh(add))
         .subcommand(over_ssh(upgrade))
+        .subcommand(over_ssh(set))
         .subcommand(node_ls::command())
         .subcommand(over_ssh(leave))
         .subcommand(over_ssh(remove))
@@ -133,6 +155,26 @@ fn destination(text: &str) -> Result<String, &'static str> {
     Ok(text.into())
 }
 
+fn setting(text: &str) -> Result<(String, Value), String> {
+    let (key, value) = text.split_once('=').ok_or("want KEY=VALUE")?;
+    match serde_json::from_str(value) {
+        Ok(value) => Ok((key.into(), value)),
+        Err(error) if value.starts_with(['[', '{']) => Err(format!("invalid JSON: {error}")),
+        Err(_) => Ok((key.into(), value.into())),
+    }
+}
+
+fn changes(matches: &ArgMatches) -> SettingChanges {
+    let removed = strings(matches, "unset").into_iter().map(|key| (key, None));
+    let set = matches
+        .get_many::<(String, Value)>("settings")
+        .into_iter()
+        .flatten();
+    removed
+        .chain(set.map(|(key, value)| (key.clone(), Some(value.clone()))))
+        .collect()
+}
+
 pub(super) fn timeout(matches: &ArgMatches) -> Duration {
     Duration::from_secs(matches.get_one("timeout").copied().unwrap_or_default())
 }
@@ -141,8 +183,9 @@ pub(super) fn timeout(matches: &ArgMatches) -> Duration {
 pub async fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
     match matches.subcommand() {
         Some(("add", m)) => add(m).await,
-        Some(("upgrade", m)) => {
+        Some((command @ ("upgrade" | "set"), m)) => {
             let upgrade = Upgrade {
+                settings: (command == "set").then(|| changes(m)),
                 hosts: strings(m, "hosts"),
                 manager: client::host(m)?,
                 timeout: timeout(m),
@@ -176,6 +219,7 @@ pub async fn run(matches: &ArgMatches, command_line: Command) -> Result<()> {
             install::agent::serve(
                 crate::manual::files(command_line)?,
                 crate::settings::dockerd::unit_mesh,
+                crate::settings::edit::plan,
             )
             .await
         }

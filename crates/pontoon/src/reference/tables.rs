@@ -11,6 +11,8 @@ pub const OPTIONS: &[[&str; 4]] = &[
      "[Fixed IPv4 addresses](services.md#fixed-addresses): the task in slot n gets the n-th one."],
     ["pontoon.ip6", "`driver-opt` of a service's network", "as for `pontoon.ip`",
      "Fixed IPv6 addresses."],
+    ["pontoon.seat", "`driver-opt` of a task's macvlan or ipvlan network, set by Pontoon", "a number",
+     "The task gets [the address with this number](local-networks.md#in-a-swarm) in its node's range."],
     ["pontoon.balance.sticky", "label of a service", "`false`, `true`",
      "Session affinity: a client's new connections go to the same task until tasks come or go. Inside a network the client is a container; \
       at a published port it is an address, whichever node it asks."],

@@ -82,15 +82,23 @@ pub fn unit_mesh() -> anyhow::Result<MeshSettings> {
             .all(|key| own.options.non_empty(key).is_none()),
         "its settings have cluster-store or swarm-discovery, which exclude a mesh"
     );
-    let mut hidden = Vec::new();
-    default_file(CONFIG_FILES, &mut hidden);
+    let (file, hides_dockers_file) = unit_file();
     Ok(MeshSettings {
-        hides_dockers_file: !hidden.is_empty() && !own.options.is_set("config-file"),
+        hides_dockers_file,
         hosts: own.options.comma_list("mesh"),
         password_file: settings.mesh.map(|mesh| mesh.password_file),
         data_root: settings.data_root,
-        file: own.file,
+        file,
     })
+}
+
+/// Returns the unit's `daemon.json`, and whether the daemon would read the settings in Docker's file if that one had none.
+pub(super) fn unit_file() -> (PathBuf, bool) {
+    let own = Given::of_unit();
+    let mut hidden = Vec::new();
+    default_file(CONFIG_FILES, &mut hidden);
+    let is_hiding = !hidden.is_empty() && !own.options.is_set("config-file");
+    (own.file, is_hiding)
 }
 
 /// A daemon's flags together with its `daemon.json`.

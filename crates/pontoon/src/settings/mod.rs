@@ -21,6 +21,7 @@ mod cluster_store;
 mod containers;
 mod discovery;
 pub mod dockerd;
+pub mod edit;
 pub mod environment_file;
 mod file;
 pub mod flags;

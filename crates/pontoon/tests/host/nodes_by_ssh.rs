@@ -183,6 +183,58 @@ fn servers_become_a_swarm_and_are_upgraded_in_order() {
 }
 
 #[lab::test(full, busy)]
+fn a_setting_reaches_all_nodes_or_is_taken_back() {
+    if skip_on_docker("node set is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[2]);
+    let admin = Admin::new(lab.outside());
+    let [h1, h2] = lab.hosts();
+    let machines = [&h1, &h2].map(|host| admin.boot(host));
+    let add = format!("add --init --timeout 2m {} {}", h1.addr, h2.addr);
+    admin.node(&binary(), &add, 0);
+    let set = |settings: &str, status| {
+        let line = format!("set --timeout 2m -H ssh://{} {settings}", h1.addr);
+        admin.node(&binary(), &line, status)
+    };
+    let each = |line: &str| machines.each_ref().map(|machine| machine.sh(line).stdout);
+    let daemons = || each("cat /run/pontoon.pid");
+    let files = || each("cat /etc/pontoon/daemon.json /etc/docker/daemon.json");
+    let drivers = || [&h1, &h2].map(|host| host.ok("docker info -f {{.LoggingDriver}}"));
+
+    let before = (daemons(), files());
+    machines[0].ok("echo PONTOON_OPTS=--mtu=1400 >/etc/default/pontoon");
+    for (settings, cause) in [
+        ("log-drivr=local", "log-drivr"),
+        ("log-driver=awslogs", "awslogs"),
+        ("data-root=/srv", "would lose its containers"),
+        ("mtu=1300", "both as a flag"),
+    ] {
+        assert!(set(settings, 1).contains(cause), "{settings}");
+        assert_eq!((daemons(), files()), before, "{settings}");
+    }
+
+    set("log-driver=local", 0);
+    assert_eq!(drivers(), ["local"; 2]);
+    let changed = (daemons(), files());
+    assert!(set("log-driver=local", 0).contains("has these settings already"));
+    assert_eq!(daemons(), changed.0);
+
+    // The worker comes first, and does not start with this one.
+    machines[1].ok(
+        r#"printf '[Service]\nExecStartPre=sh -c "! grep -rq journald /etc/docker /etc/pontoon"' >/etc/systemd/system/pontoon.service.d/test.conf"#,
+    );
+    assert!(set("log-driver=journald", 1).contains("former settings again"));
+    assert_eq!(files(), changed.1);
+    assert_eq!(drivers(), ["local"; 2]);
+    assert_eq!(daemons()[0], changed.0[0]);
+
+    set("--unset log-driver --node h2", 0);
+    assert_eq!(drivers(), ["local", "json-file"]);
+    lab.assert_clean();
+}
+
+#[lab::test(full, busy)]
 fn nodes_leave_by_the_context_that_init_has_created() {
     if skip_on_docker("node leave is Pontoon's") {
         return;

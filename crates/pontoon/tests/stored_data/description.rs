@@ -115,7 +115,16 @@ pub fn assert_nothing_lost(mut before: BTreeSet<String>, hosts: &[Host], reboote
     assert!(before.len() > 100, "{before:?}");
 
     eventually_eq(45, Vec::new(), || {
-        Vec::from_iter(before.difference(&describe(hosts)).cloned())
+        let mut now = describe(hosts);
+        // Up to 0.6.0, a spec has shown a build without its id.
+        let images = now
+            .iter()
+            .filter(|line| line.contains(".ContainerSpec.Image = "));
+        let bare = Vec::from_iter(
+            images.filter_map(|line| Some(format!("{}\"", line.split_once('@')?.0))),
+        );
+        now.extend(bare);
+        Vec::from_iter(before.difference(&now).cloned())
     });
     for line in describe(hosts) {
         let is_secret = line.contains(" container ") && line.contains("/run/secrets/");

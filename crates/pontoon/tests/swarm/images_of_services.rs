@@ -71,15 +71,36 @@ fn each_task_pulls_its_tag_or_runs_the_nodes_copy() {
     let running = || h1.ok("docker ps --format '{{.Label \"release\"}}'");
     h1.ok("docker create --name base busybox true");
     h1.ok(&format!("{} && docker push {image}", release("pushed")));
-    h1.ok(&release("stale"));
     h1.ok(&format!("{CREATE_SERVICE} --name app {image} sleep 1000"));
+    h1.ok(&format!(
+        "docker service create -d --name resolved --replicas 0 {image} sleep 1000"
+    ));
     eventually_eq(60, "pushed".to_owned(), running);
 
     h1.ok(&release("unpushed"));
     let warning = h1.ok(&format!(
-        "docker service create -d --name resolved --replicas 0 {image} sleep 1000 2>&1"
+        "docker service create -d --name further --replicas 0 {image} 2>&1 && docker service rm further"
     ));
     assert!(warning.contains("not the build of that name"), "{warning}");
+
+    // A stranger pushes an image under the name of a service's build.
+    let own = format!("{}/own", registry.address);
+    let build = h1.ok(&format!("docker commit base {own}"));
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name own --replicas 0 {own} && docker commit -c 'LABEL by=stranger' base {own} && \
+         docker push {own} && docker tag {build} {own}"
+    ));
+    for command in [
+        format!("update -d --image {own} own"),
+        format!("update -d --no-resolve-image --image {own} own"),
+        format!("create -d {own}"),
+    ] {
+        let error = h1.sh(&format!("docker service {command}")).stderr;
+        assert!(error.contains("both a build and an image"), "{error}");
+    }
+    h1.ok(&format!(
+        "docker service update -d --image {own}@{build} own && docker service rm own"
+    ));
 
     drop(registry);
     h1.ok(&format!(

@@ -99,7 +99,7 @@ fn a_worker_gets_each_build_that_is_deployed_and_no_other() {
     let second = build(&h1, APP, 2);
     let before = template(&h1, "web");
     let warning = h1.ok("docker service scale -d web=1 2>&1");
-    assert!(warning.contains("has a newer image"), "{warning}");
+    assert!(warning.contains("is a newer image"), "{warning}");
     let ask = format!(
         "curl -fs --unix-socket {} http://docker/distribution/{APP}/json",
         h1.socket().display()
@@ -123,7 +123,9 @@ fn a_worker_gets_each_build_that_is_deployed_and_no_other() {
     h1.ok(&format!("docker service update -d --image {APP} web"));
     wait_for_tasks(&h2, "web", &[&second]);
     let third = build(&h1, APP, 3);
-    h1.ok("docker service update -d --force web");
+    h1.ok(&format!(
+        "docker service update -d --no-resolve-image --image {APP} web"
+    ));
     wait_for_tasks(&h2, "web", &[&third]);
     assert_eq!(transfers(&h2), [2, 0, 0]);
     h1.ok("docker service update -d --container-label-add pontoon.image=local web");
@@ -131,16 +133,16 @@ fn a_worker_gets_each_build_that_is_deployed_and_no_other() {
 
     // A service without a pin, as from an earlier release, gets one only with a new build.
     wait_for_replicas(60, &h1, "web", "1/1");
-    h1.ok(&format!(
-        "docker service update -d --container-label-rm pontoon.image --force --image {APP} web"
-    ));
+    h1.ok("docker service update -d --container-label-rm pontoon.image --force web");
     assert!(!template(&h1, "web").contains("sha256:"));
 
     // A layer that has changed on the manager's disk is refused.
     let damaged = build(&h1, APP, 4);
     let folder = top_layer(&h1, &damaged).replace("sha256:", "data/layers/");
     std::fs::write(h1.dir().join(folder).join("diff/random-4"), "oops").unwrap();
-    h1.ok("docker service update -d --restart-condition none --force web");
+    h1.ok(&format!(
+        "docker service update -d --restart-condition none --image {APP} web"
+    ));
     wait_for_error(&h1, "web", "invalid diffID");
     assert_eq!(image_id(&h2, &damaged), "");
 
@@ -273,34 +275,24 @@ fn only_a_request_for_a_build_deploys_it() {
         "{CREATE} --name worker --replicas 0 {APP} sleep 1000"
     ));
     let second = build(&h1, "busybox", 2);
-    for flags in [
-        "--replicas 1",
-        "--with-registry-auth",
-        &format!("--no-resolve-image --image {APP}"),
-    ] {
-        assert!(update(flags, &first).contains("--force"));
+    for flags in ["--replicas 1", "--with-registry-auth", "--force"] {
+        assert!(update(flags, &first).contains(&format!("--image {APP}")));
     }
     update(&format!("--image {APP} --env-add SCHEMA=2"), &second);
     let shown = "docker inspect -f '{{with .Spec.TaskTemplate}}{{.ContainerSpec.Image}} {{len .Placement.Platforms}}{{end}}' web";
-    assert_eq!(h1.ok(shown), format!("{APP} 0"));
+    assert_eq!(h1.ok(shown), format!("{APP}@{second} 0"));
 
     update("--rollback", &first);
-    for flags in ["--replicas 1", "--force", "--force"] {
-        assert!(update(flags, &first).contains(&format!("--image {APP}@{second}")));
-    }
-    h1.ok("docker service update -d --force worker");
-    assert_eq!(pinned(&h1, "worker"), first);
+    update("--force", &first);
     rewrite(&h1, "worker", ".");
     assert_eq!(pinned(&h1, "worker"), first);
-    update(&format!("--image {APP}@{second}"), &second);
-    rewrite(&h1, "worker", ".Mode.Replicated.Replicas = 1");
-    assert_eq!(pinned(&h1, "worker"), first);
-    rewrite(&h1, "worker", ".");
+    let bare = format!(".TaskTemplate.ContainerSpec.Image = \"{APP}\"");
+    rewrite(&h1, "worker", &bare);
     assert_eq!(pinned(&h1, "worker"), second);
     h1.ok("docker service rm worker");
+    update(&format!("--no-resolve-image --image {APP}"), &second);
     update(&format!("--image {APP}@{first}"), &first);
 
-    // An automatic rollback keeps no previous spec.
     h1.ok(&format!("tar -cT /dev/null | docker import - {APP}"));
     h1.ok(&format!(
         "docker service update -d --update-failure-action rollback --image {APP} web"
@@ -310,7 +302,7 @@ fn only_a_request_for_a_build_deploys_it() {
     });
     update("--force", &first);
     let third = build(&h1, "busybox", 3);
-    update("--force", &third);
+    update(&format!("--image {APP}"), &third);
 
     h1.ok("echo a | docker secret create old -");
     update("--secret-add old", &third);

@@ -12,6 +12,7 @@ mod anywhere_switch;
 mod autolock;
 mod budgets;
 mod contexts;
+mod deploys;
 mod docs;
 mod encrypted_networks;
 mod encrypted_services;

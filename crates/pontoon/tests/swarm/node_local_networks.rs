@@ -9,7 +9,8 @@ use crate::common::mixed_swarm::Engine::{Docker, Pontoon};
 use crate::common::mixed_swarm::{TIMEOUT, swarm, wait_for_service};
 use crate::common::swarm::{CREATE_SERVICE, network_names, node_id, task_on};
 use crate::common::{
-    Shell as _, TestLab, eventually_eq, skip_part_on_docker, start_daemon, wait_until,
+    Shell as _, TestLab, eventually_eq, skip_on_docker, skip_part_on_docker, start_daemon,
+    wait_until,
 };
 use lab::Host;
 
@@ -259,5 +260,30 @@ fn invalid_node_local_networks_are_refused() {
     let errors = "docker service ps --no-trunc --format '{{.Error}}' web";
     let missing = "configuration network \"part\" does not exist";
     wait_until(TIMEOUT, missing, || h1.ok(errors).contains(missing));
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn tasks_on_nodes_with_the_same_range_get_different_addresses() {
+    if skip_on_docker("Docker's nodes each begin with the range's first address") {
+        return;
+    }
+    let lab = TestLab::swarm(&[2]);
+    let nodes: [Host; 2] = lab.hosts();
+    for node in &nodes {
+        node.ok("docker network create --config-only --subnet 198.18.1.0/24 --ip-range 198.18.1.192/27 -o parent=eth0 part");
+    }
+    let manager = &nodes[0];
+    manager.ok("docker network create -d macvlan --scope swarm --config-from part lan");
+    manager.ok(&format!(
+        "{CREATE_SERVICE} --name web --replicas 4 --network lan busybox sleep 3600"
+    ));
+    let addresses = "for id in $(docker ps -q); do docker exec $id ip -4 -o address show eth0; done | grep -o '198[0-9.]*/24'";
+    for _ in 0..2 {
+        wait_for_service(manager, "web", "4/4");
+        let all = String::from_iter(nodes.iter().map(|node| node.sh(addresses).stdout));
+        assert_eq!(BTreeSet::from_iter(all.lines()).len(), 4, "{all}");
+        manager.ok("docker service update -q --force --update-parallelism 0 --update-order start-first web");
+    }
     lab.assert_clean();
 }

@@ -6,6 +6,9 @@ use strsim::osa_distance;
 
 use crate::{Error, Result};
 
+/// The driver option in which the leader numbers a task's endpoint on a macvlan or ipvlan network.
+pub const SEAT: &str = "pontoon.seat";
+
 /// The keys that users set.
 const SETTINGS: [&str; 18] = [
     "pontoon.balance.leastconn",

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use engine_types::network::EndpointSettings;
-use engine_types::{Error, Result, id};
+use engine_types::{Error, Result, id, own_labels};
 use netstate::Mac;
 
 use crate::endpoint_settings::static_addresses;
@@ -117,8 +117,11 @@ pub(crate) fn new_endpoint(
     let former: Vec<_> = former.iter().filter_map(|ip| ip.get()).collect();
     let fits = given.is_none() && wanted.iter().all(|address| former.contains(address));
     let former = (fits && !former.is_empty()).then(|| state.allocate(&network.id, &former));
-    let allocated = match former {
-        Some(Ok(allocated)) => allocated,
+    let options = endpoint.settings.driver_opts.as_ref();
+    let seat = options.and_then(|options| options.get(own_labels::SEAT)?.parse().ok());
+    let allocated = match (former, seat) {
+        (Some(Ok(allocated)), _) => allocated,
+        (_, Some(seat)) if wanted.is_empty() => state.allocate_seat(network, seat)?,
         _ => state.allocate_sparing(&network.id, &wanted, spared)?,
     };
     (endpoint.ipv4, endpoint.ipv6) = (allocated.ipv4, allocated.ipv6);

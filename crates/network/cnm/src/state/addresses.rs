@@ -38,8 +38,32 @@ impl State {
         wanted: &[IpAddr],
         spared: &[IpAddr],
     ) -> Result<Allocated> {
+        let allocated = self.allocate_without(network, wanted, spared);
+        allocated.or_else(|_| self.allocate(network, wanted))
+    }
+
+    /// Takes the address with the number `seat` in the network's range, or else any that no other host is known to use.
+    pub fn allocate_seat(&mut self, network: &Network, seat: u16) -> Result<Allocated> {
+        let remote = self.remote.get(&network.id).into_iter();
+        let names = remote.flat_map(|endpoints| endpoints.names().values());
+        let elsewhere = Vec::from_iter(names.flat_map(|name| name.addresses()));
+        let mut wanted = Vec::new();
+        for pool in &network.pools {
+            let mut space = super::networks::address_space(pool);
+            wanted.extend(std::iter::from_fn(|| space.take().ok()).nth(seat.into()));
+        }
+        wanted.retain(|own| !elsewhere.contains(own) && !self.is_address_used(network, *own));
+        self.allocate_without(&network.id, &wanted, &elsewhere)
+    }
+
+    fn allocate_without(
+        &mut self,
+        network: &str,
+        wanted: &[IpAddr],
+        avoided: &[IpAddr],
+    ) -> Result<Allocated> {
         let mut held = Vec::new();
-        for address in spared.iter().filter(|address| !wanted.contains(address)) {
+        for address in avoided.iter().filter(|address| !wanted.contains(address)) {
             let space = self.address_space(network, IpNet::from(*address));
             if space.is_some_and(|space| space.claim(*address).is_ok()) {
                 held.push(IpNet::from(*address));
@@ -47,7 +71,7 @@ impl State {
         }
         let allocated = self.allocate(network, wanted);
         self.release(network, held);
-        allocated.or_else(|_| self.allocate(network, wanted))
+        allocated
     }
 
     fn allocate_one(&mut self, id: &str, v6: bool, want: Option<IpAddr>) -> Result<Option<IpNet>> {

@@ -47,6 +47,7 @@ pages! {
     readme(quick): "README.md" "docs/troubleshooting.md";
     anywhere(quick): "docs/anywhere.md";
     daemon(full): "docs/daemon.md" "docs/build.md";
+    deploys(full): "docs/deploys.md";
     external_store(quick): "docs/external-store.md";
     flannel(quick): "docs/flannel-etcd.md";
     host_on_overlay(full): "docs/host-on-overlay.md";

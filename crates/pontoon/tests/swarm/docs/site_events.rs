@@ -9,12 +9,14 @@ use std::time::{Duration, Instant};
 
 use lab::Host;
 
-use super::machine::{import_site_images, write_programs};
+use super::machine::{import_site_images, missing_site_program, write_programs};
 use super::{Reader, parse};
 use crate::common::markdown::Part;
 use crate::common::small_server::{Shortage, cut_power};
 use crate::common::swarm::{change_address, node_id, swarm_join_by_route};
-use crate::common::{Shell as _, TestLab, start_pontoon, swarm_init, swarm_join_all, wait_until};
+use crate::common::{
+    Shell as _, TestLab, skip_on_docker, start_pontoon, swarm_init, swarm_join_all, wait_until,
+};
 
 const PAGE: &str = "docs/site.md";
 const RECOVERY: Duration = Duration::from_secs(180);
@@ -112,6 +114,61 @@ fn set_up() -> TestLab {
     // Unlike the official image, this one does not sync a new database.
     hosts[0].ok("sync");
     reader.lab.take().unwrap()
+}
+
+#[lab::test(full, busy)]
+fn the_first_year_loses_no_write_and_fails_no_request_while_the_database_runs() {
+    if let Some(reason) = missing_site_program() {
+        return lab::skip(&reason);
+    }
+    if skip_on_docker("the chores are Pontoon's") {
+        return;
+    }
+    let lab = set_up();
+    let manager = lab.all_hosts().remove(0);
+    let mut client = Client::new(&lab);
+    let (sender, writes) = channel();
+    let writer = client.clone();
+    let writer = std::thread::spawn(move || write_steadily(writer, &sender));
+    let mut reader = Reader {
+        path: PAGE.into(),
+        lab: Some(lab),
+        ..Reader::default()
+    };
+    let database = || manager.ok("docker service ps -q -f desired-state=running site_db");
+    let is_first = |part: &Part| matches!(part, Part::Command(command) if command.text.contains("Be the first"));
+    let mut acknowledged = BTreeSet::new();
+    for part in parse(PAGE).into_iter().skip_while(|part| !is_first(part)) {
+        let command = match part {
+            Part::Command(command) => command,
+            Part::File { path, text } => {
+                reader.write_file(&path, &text);
+                continue;
+            }
+            Part::Lab(_) => continue,
+        };
+        let before = database();
+        reader.run(&command);
+        let mut seen = Vec::from_iter(writes.try_iter());
+        wait_until(RECOVERY.as_secs(), "the site answers", || {
+            let latest = Vec::from_iter(writes.iter().take(3));
+            seen.extend(&latest);
+            latest.iter().all(|(_, is_acknowledged)| *is_acknowledged)
+        });
+        let (done, failed): (Vec<Write>, Vec<Write>) = seen.iter().partition(|write| write.1);
+        assert!(
+            failed.is_empty() || database() != before,
+            "{}: these requests have failed: {failed:?}",
+            command.text
+        );
+        acknowledged.extend(done.iter().map(|(number, _)| number.to_string()));
+    }
+    drop(writes);
+    writer.join().unwrap();
+    let page = client.request("").unwrap();
+    let entries = BTreeSet::from_iter(page.lines().map(str::to_owned));
+    assert!(acknowledged.len() > 50, "{acknowledged:?}");
+    assert_eq!(acknowledged.difference(&entries).next(), None);
 }
 
 struct Site {

@@ -49,7 +49,7 @@ impl Cluster {
         Ok(flows::merge(reports))
     }
 
-    /// Runs a diagnosis on the node with this host name. Only a manager can ask another node.
+    /// Runs a diagnosis on the node with this host name or id. Only a manager can ask another node.
     pub async fn explain(
         &self,
         node: &str,
@@ -57,11 +57,21 @@ impl Cluster {
         to: &str,
         port: Option<&str>,
     ) -> Result<Explanation> {
-        if rustix::system::uname().nodename().to_bytes() == node.as_bytes() {
+        if rustix::system::uname().nodename().to_bytes() == node.as_bytes()
+            || self.node_reference("self") == node
+        {
             return self.node.engine.explain(from, to, port).await;
         }
         let mut nodes = self.node_names().await?;
-        nodes.retain(|_, name| name == node);
+        if nodes.values().any(|name| name == node) {
+            nodes.retain(|_, name| name == node);
+        } else {
+            let id = self.node_reference(node);
+            let id = super::lookup::find(&self.view().await?.nodes, &id)?
+                .id
+                .clone();
+            nodes.retain(|known, _| *known == id);
+        }
         let question = Question::Explain {
             from: from.into(),
             to: to.into(),

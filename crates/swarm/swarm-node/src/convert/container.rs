@@ -10,13 +10,15 @@ use super::enums::{CONSISTENCY, ISOLATION, MOUNT_TYPE, PROPAGATION};
 use super::privileges::{privileges_json, privileges_pb};
 
 pub fn container_spec_json(c: &pb::ContainerSpec) -> swarm::ContainerSpec {
-    // The pin is ours, not a part of the user's spec.
+    // The pin is stored as a label, which Docker's nodes ignore.
     let mut labels = c.labels.clone();
-    if Pin::of_container(c).is_some() {
+    let mut image = c.image.clone();
+    if let Some(pin) = Pin::of_container(c) {
         labels.remove(LABEL);
+        image = pin.reference();
     }
     swarm::ContainerSpec {
-        image: c.image.clone(),
+        image,
         labels: some_map(&labels),
         command: some(&c.command),
         args: some(&c.args),

@@ -1,6 +1,6 @@
 //! Services and task specs.
 
-use ::swarm::images::{LABEL, Pin};
+use ::swarm::images::Pin;
 use engine_types::{Error, Result, swarm};
 use peer_gossip::port_name;
 use swarm_wire::pb;
@@ -22,7 +22,10 @@ pub fn service_json(service: &pb::Service) -> swarm::Service {
         id: service.id.clone(),
         meta: meta_json(service.meta.as_ref()),
         spec: spec_json(service.spec.as_ref()),
-        previous_spec: service.previous_spec.as_ref().map(previous_spec_json),
+        previous_spec: service
+            .previous_spec
+            .as_ref()
+            .map(|spec| spec_json(Some(spec))),
         endpoint: swarm::Endpoint {
             spec: endpoint_spec_json(endpoint.spec.as_ref()),
             ports: ports_json(&endpoint.ports),
@@ -50,20 +53,6 @@ pub fn service_json(service: &pb::Service) -> swarm::Service {
             last_execution: time_json(j.last_execution.as_ref()),
         }),
     }
-}
-
-/// Shows the pin too, so that a client that rolls back by sending this spec gets its image.
-fn previous_spec_json(spec: &pb::ServiceSpec) -> swarm::ServiceSpec {
-    let mut json = spec_json(Some(spec));
-    if let Some(pin) = Pin::of(spec.task.as_ref())
-        && let Some(container) = &mut json.task_template.container_spec
-    {
-        container
-            .labels
-            .get_or_insert_default()
-            .insert(LABEL.into(), pin.to_string());
-    }
-    json
 }
 
 fn spec_json(spec: Option<&pb::ServiceSpec>) -> swarm::ServiceSpec {

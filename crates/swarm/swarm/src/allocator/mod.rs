@@ -19,6 +19,7 @@ mod network_check;
 mod networks;
 mod nodes;
 mod ports;
+mod seats;
 mod services;
 mod subnets;
 mod tasks;

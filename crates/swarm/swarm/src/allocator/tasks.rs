@@ -6,6 +6,7 @@ use std::sync::Arc;
 use raft_store::{Error, Kind, State};
 use swarm_wire::{Shared, pb};
 
+use super::seats::Seats;
 use super::subnets::{Holder, Networks};
 use super::{Allocator, addresses, fixed};
 use crate::ext::{NetworkExt, ServiceExt, TaskExt};
@@ -17,6 +18,7 @@ impl Allocator {
         pass: &mut Pass,
         ids: BTreeSet<String>,
     ) -> Result<(), Error> {
+        let mut seats = Seats::default();
         for id in ids {
             if pass.is_full() {
                 self.pending.tasks.insert(id);
@@ -38,6 +40,7 @@ impl Allocator {
             }
             match self.allocate_task(state, task) {
                 Ok(mut new) => {
+                    seats.assign(state, &mut new.networks);
                     new.status =
                         Some(pass.status(pb::TaskState::Pending, "pending task scheduling"));
                     pass.update(new)?;

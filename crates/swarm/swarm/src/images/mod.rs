@@ -9,10 +9,7 @@
 
 mod client;
 mod pin;
-mod rollbacks;
 
 pub use self::client::Client;
 pub(crate) use self::client::PATH;
 pub use self::pin::{LABEL, Pin, image_of, pins_of_services, runs_architecture};
-pub use self::rollbacks::rolled_back;
-pub(crate) use self::rollbacks::{forget_builds, remember_rollback};

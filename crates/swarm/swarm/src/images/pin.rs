@@ -17,7 +17,7 @@ pub struct Pin {
     pub name: String,
     pub id: String,
     pub architecture: String,
-    /// When it was made, in milliseconds since 1970.
+    /// When the image got the name, in milliseconds since 1970.
     pub time: i64,
 }
 
@@ -27,7 +27,7 @@ impl Pin {
         Self::parse(container.labels.get(LABEL)?).filter(|pin| pin.name == container.image)
     }
 
-    pub(super) fn parse(label: &str) -> Option<Self> {
+    fn parse(label: &str) -> Option<Self> {
         let mut fields = label.split(' ');
         let pin = Self {
             name: fields.next()?.to_owned(),
@@ -37,6 +37,14 @@ impl Pin {
         };
         let digest = hex::decode(pin.id.strip_prefix("sha256:")?).ok()?;
         (digest.len() == 32).then_some(pin)
+    }
+
+    /// Returns `NAME@ID`, unless the name is the id.
+    pub fn reference(&self) -> String {
+        if self.id.trim_prefix("sha256:") == self.name || self.name.starts_with("sha256:") {
+            return self.name.clone();
+        }
+        format!("{}@{}", self.name, self.id)
     }
 
     pub fn of(task: Option<&pb::TaskSpec>) -> Option<Self> {

@@ -48,7 +48,7 @@ use self::slots::is_global;
 use self::stack_names::StackNames;
 use crate::ext::{TaskExt, takes_same_tasks};
 use crate::pass::Pass;
-use crate::{homes, images, records, task_budget, versions};
+use crate::{homes, records, task_budget, versions};
 
 /// Collects what has changed, and reconciles it in [`Self::run`].
 #[derive(Default)]
@@ -211,14 +211,12 @@ impl Orchestrator {
         let Some(service) = pass.state().services.get(id).cloned() else {
             memory.updates.remove(id);
             self.reported.remove(id);
-            images::forget_builds(pass, id)?;
             records::remove(pass, &records::of_changes(id))?;
             homes::Upkeep::forget_service(pass, id)?;
             return reaper::reap_removed_service(pass, id);
         };
         task::update_labels(pass, &service, &self.stack_names.contested(id))?;
         homes::remember(pass, &service)?;
-        images::remember_rollback(pass, &service)?;
         if task_budget::is_exceeded_by(pass.state(), &service)
             && !is_global(&service)
             && self.reported.insert(service.id.clone())

@@ -3,12 +3,14 @@
 mod allocation;
 mod blocked_updates;
 mod budgets;
+mod drains;
 mod fixed_addresses;
 mod histories;
 mod homes;
 mod jobs;
 mod placement;
 mod restarts;
+mod schedules;
 mod updates;
 
 use swarm_wire::prost_types;
