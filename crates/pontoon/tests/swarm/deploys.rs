@@ -37,7 +37,7 @@ fn the_exit_status_says_whether_the_new_version_runs() {
     h1.ok("docker service rollback -q web");
     fails(
         "create -q --name job --mode replicated-job --restart-condition none busybox false",
-        "job.0.",
+        "a task has failed: job.",
     );
     fails(
         "create -q --name crash --restart-delay 2s busybox false",
@@ -164,6 +164,10 @@ fn only_a_services_own_labels_give_it_access_to_its_node() {
     }
     for (flags, cause) in [
         ("--container-label-add pontoon.devices=fuse", "\"fuse\""),
+        (
+            "--container-label-add pontoon.devices=/dev/fsue",
+            "needs device /dev/fsue",
+        ),
         ("--container-label-add pontoon.pid=mine", "must be host"),
         ("--label-add pontoon.privileged=true", "--container-label"),
     ] {

@@ -4,8 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raft_store::State;
 use swarm_wire::pb;
 
+use crate::ext::ServiceExt as _;
 use crate::labels::NODE_DEVICES;
 use crate::versions::container;
 
@@ -75,6 +77,7 @@ pub fn parse(labels: &BTreeMap<String, String>) -> Result<Vec<Device>, String> {
 }
 
 /// The needs of one task spec.
+#[derive(PartialEq)]
 pub(crate) struct Needs(Option<Vec<Device>>);
 
 impl Needs {
@@ -95,6 +98,23 @@ impl Needs {
             .iter()
             .find(|device| !present.contains(device.name()))?;
         Some(format!("device {}", missing.name()))
+    }
+}
+
+/// Refuses new needs that no node meets. A global service would lose all its tasks by them.
+pub(crate) fn check(state: &State, spec: &pb::ServiceSpec, own: &str) -> Result<(), String> {
+    let needs = Needs::of(spec.task.as_ref());
+    let stored = state.services.get(own).and_then(|own| own.task_spec());
+    if needs == Needs::of(stored) {
+        return Ok(());
+    }
+    let nodes = state.nodes.values();
+    // `None`, for a node that lacks nothing, is the least.
+    match nodes.map(|node| needs.missing_on(node)).min().flatten() {
+        Some(missing) => Err(format!(
+            "no node has all that the service asks for: it needs {missing}"
+        )),
+        None => Ok(()),
     }
 }
 

@@ -49,8 +49,7 @@ pub(crate) fn needed(state: &State) -> BTreeSet<&str> {
     all.flat_map(references).collect()
 }
 
-/// Gives an updated spec the latest versions, if its tasks are replaced anyway. A version from which the service has just been
-/// rolled back does not return by that.
+/// Gives an updated spec the latest versions, if its tasks are replaced anyway.
 pub(crate) fn take_latest(state: &State, old: &pb::Service, new: &mut pb::ServiceSpec) {
     if new.task.as_ref() == old.task_spec() {
         return;
@@ -60,18 +59,8 @@ pub(crate) fn take_latest(state: &State, old: &pb::Service, new: &mut pb::Servic
     else {
         return;
     };
-    let previous = old
-        .previous_spec
-        .as_ref()
-        .and_then(|spec| spec.task.as_ref());
-    // An automatic rollback keeps no previous spec, but its failed tasks.
-    let tasks = state.service_tasks(&old.id).map(|task| task.spec.as_ref());
-    let tried = BTreeSet::from_iter(tasks.chain([previous]).flat_map(references));
     let update = |kind, name: &str, id: &mut String| {
-        if let Some(latest) = state
-            .id_of(kind, name)
-            .filter(|latest| !tried.contains(latest))
-        {
+        if let Some(latest) = state.id_of(kind, name) {
             latest.clone_into(id);
         }
     };
@@ -106,7 +95,9 @@ impl Upkeep {
                 return;
             }
             Object::Task(task) => {
-                self.is_due |= references(task.spec.as_ref()).next().is_some();
+                let is_over = task.has_stopped() || matches!(change, Change::Removed(_));
+                let is_earlier = |id: &str| self.earlier.iter().any(|(_, own)| own == id);
+                self.is_due |= is_over && references(task.spec.as_ref()).any(is_earlier);
                 return;
             }
             _ => return,

@@ -39,9 +39,10 @@ cp -P --parents "$prefix"/bin/{python,pip,gunicorn} .
 rm -r ".$prefix"/lib/python3.13/{ensurepip,idlelib,site-packages/setuptools*}
 finish python:3.13-slim -c 'ENV PIP_NO_INDEX=1'
 
-begin "$prefix"/bin/{postgres,initdb,pg_dump,pg_restore} "$prefix"/lib/{plpgsql,dict_snowball}.so \
+begin "$prefix"/bin/{postgres,initdb,pg_dump,pg_restore,psql} "$prefix"/lib/{plpgsql,dict_snowball}.so \
   "$prefix"/share/{postgres.bki,*.sql,*.sample,*.txt,extension,timezonesets,tsearch_data,zoneinfo/UTC}
-install -d -o 999 -g 999 -m 700 var/lib/postgresql/data
+# The official image runs a backup as root, and this one as postgres.
+install -d -o 999 -g 999 -m 700 var/lib/postgresql/data backups
 # As in the official image, only clients on the network need the password.
 cat >start <<'END'
 if [ ! -e "$PGDATA/PG_VERSION" ]; then

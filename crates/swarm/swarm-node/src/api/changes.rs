@@ -27,13 +27,12 @@ pub struct Update {
 }
 
 impl Update {
-    pub(super) fn new(old: &pb::Service, sent: &pb::ServiceSpec, is_rollback: bool) -> Self {
-        let new = old.previous_spec.as_ref().filter(|_| is_rollback);
+    pub(super) fn new(old: &pb::Service, new: &pb::Service, is_rollback: bool) -> Self {
         let mut fields = Vec::new();
         compare(
             "",
             &json(old.spec.as_ref()),
-            &json(new.or(Some(sent))),
+            &json(new.spec.as_ref()),
             &mut fields,
         );
         if fields.len() > MAX_FIELDS {

@@ -16,15 +16,29 @@ pub struct Deploy {
     pub is_rollback: bool,
 }
 
+/// A scheduled job is shown with this mode, in which there is no task to wait for.
+fn idle_mode() -> Option<Mode> {
+    Some(Mode::ReplicatedJob(pb::ReplicatedJob::default()))
+}
+
 impl Deploy {
+    /// Behind a proxy, the next command may get the same connection, and send back the mode that was shown there.
+    pub(super) fn restore_mode(stored: &pb::Service, sent: &mut pb::ServiceSpec) {
+        if let Some(spec) = &stored.spec
+            && schedule::text(spec).is_some()
+            && sent.mode == idle_mode()
+        {
+            sent.mode = spec.mode;
+        }
+    }
+
     pub(super) fn show(self, view: &State, stored: &Arc<pb::Service>) -> pb::Service {
         let mut shown = pb::Service::clone(stored);
         if let Some(spec) = &mut shown.spec
             && schedule::text(spec).is_some()
             && !is_forced(stored)
         {
-            // No run begins now, so there is no task to wait for.
-            spec.mode = Some(Mode::ReplicatedJob(pb::ReplicatedJob::default()));
+            spec.mode = idle_mode();
             shown.job_status.get_or_insert_default().job_iteration =
                 Some(pb::Version { index: u64::MAX });
             return shown;

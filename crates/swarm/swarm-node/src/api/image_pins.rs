@@ -243,8 +243,8 @@ impl Request<'_> {
             )));
         }
         Err(Error::conflict(format!(
-            "{name} names both a build and an image in its registry. To run the build, push it or name it as {name}@{}. To run the registry's image, pull it on this manager",
-            build.id
+            "{name} names both a build and an image in its registry. To run the build, push it or name it as {name}@{}. To run the registry's image, pull it on this manager, or name it without a tag as {}@DIGEST",
+            build.id, self.reference.repository
         )))
     }
 }

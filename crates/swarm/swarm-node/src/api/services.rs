@@ -64,7 +64,7 @@ impl Cluster {
     ) -> Result<api::Service> {
         let view = self.view().await?;
         let mut service = find(&view.services, id)?;
-        // A client that asks for the defaults is about to change the spec.
+        // `docker service inspect` asks for the defaults, and the waiting CLI does not.
         if let Some(deploy) = deploy(&service.id).filter(|_| !insert_defaults) {
             service = Arc::new(deploy.show(&view, &service));
         }
@@ -139,6 +139,7 @@ impl Cluster {
         // A spec that was read from the API names its runtime.
         let is_rewritten = spec.task_template.runtime.is_empty();
         let mut spec = self.service_spec(spec).await?;
+        Deploy::restore_mode(&service, &mut spec);
         let mut warnings = self.check_policy_labels(&spec, service.spec.as_ref())?;
         if let Some(container) = container_spec(&mut spec) {
             let mut old = match auth_from {
@@ -165,11 +166,12 @@ impl Cluster {
             }
             add_warnings(&mut warnings, more);
         }
-        let update = Update::new(&service, &spec, rollback);
-        self.control()?
+        let updated = self
+            .control()?
             .update_service(&service.id, version, spec, rollback)
             .await
             .map_err(errors::from_status)?;
+        let update = Update::new(&service, &updated, rollback);
         Ok((api::ServiceUpdateResponse { warnings }, update))
     }
 

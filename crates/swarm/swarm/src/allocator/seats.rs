@@ -45,16 +45,14 @@ fn read(state: &State) -> BTreeMap<String, Row> {
     let mut rows = BTreeMap::<String, Row>::new();
     let tasks = state.tasks.values().filter(|task| !task.has_stopped());
     for attachment in tasks.flat_map(|task| &task.networks) {
-        if let Some(network) = &attachment.network
-            && let Some(Ok(seat)) = attachment
-                .driver_attachment_opts
-                .get(SEAT)
-                .map(|s| s.parse())
-        {
-            rows.entry(network.id.clone())
-                .or_default()
-                .taken
-                .insert(seat);
+        let Some(network) = &attachment.network else {
+            continue;
+        };
+        let row = rows.entry(network.id.clone()).or_default();
+        match attachment.driver_attachment_opts.get(SEAT) {
+            Some(seat) => row.taken.extend(seat.parse::<u32>()),
+            // A task from another leader has one of the first addresses.
+            None => row.next += 1,
         }
     }
     rows

@@ -18,7 +18,7 @@ use crate::allocator::check_addresses;
 use crate::anywhere::Switch;
 use crate::ext::{NetworkExt, ServiceExt};
 use crate::id::new_id;
-use crate::{schedule, versions};
+use crate::{devices, schedule, versions};
 
 impl Control {
     pub async fn create_service(&self, spec: pb::ServiceSpec) -> Result<Arc<pb::Service>, Status> {
@@ -212,6 +212,7 @@ fn check_against(state: &State, spec: &pb::ServiceSpec, own: &str) -> Result<(),
     }
     check_addresses(state, spec, own).map_err(Refusal::invalid)?;
     check_ports(state, spec, own)?;
+    devices::check(state, spec, own).map_err(Refusal::invalid)?;
     if spec.needs_ingress() && !state.networks.values().any(|network| network.is_ingress()) {
         return Err(Refusal::precondition(
             "service needs ingress network, but no ingress network is present",

@@ -98,7 +98,7 @@ impl ControlClient {
         version: u64,
         spec: pb::ServiceSpec,
         rollback: bool,
-    ) -> Result<(), Status> {
+    ) -> Result<pb::Service, Status> {
         use pb::update_service_request::Rollback;
 
         let rollback = match rollback {
@@ -111,8 +111,8 @@ impl ControlClient {
             spec: Some(spec),
             rollback: rollback.into(),
         };
-        self.0.clone().update_service(request).await?;
-        Ok(())
+        let response = self.0.clone().update_service(request).await?;
+        Ok(response.into_inner().service.unwrap_or_default())
     }
 
     pub async fn update_cluster(

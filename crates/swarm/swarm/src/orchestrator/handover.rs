@@ -35,24 +35,32 @@ pub fn is_leaving(state: &State, atlas: &Atlas, service: &pb::Service, task: &pb
         && !homes::is_single_writer(state, task)
 }
 
-/// Starts the successor of a leaving task, or stops the task once its successor runs or cannot start. `others` are the slot's
-/// further tasks that should run.
+/// Starts the successor of a leaving task, or stops the task once its successor runs or finds no node. `slot` has all tasks of
+/// its slot. A successor that fails is replaced by the restart policy.
 pub fn advance(
     memory: &mut Memory,
     pass: &mut Pass,
     service: &pb::Service,
     old: &pb::Task,
-    others: &Tasks,
+    slot: &Tasks,
 ) -> Result<(), Error> {
-    let Some(new) = others.first() else {
-        task::create(pass, service, (old.slot, ""), pb::TaskState::Running)?;
-        return Ok(());
+    let node = pass.state().nodes.get(&old.node_id);
+    let drained = node.and_then(|node| time(&node.meta?.updated_at?));
+    let drained = drained.unwrap_or(pass.now);
+    let is_successor = |task: &&Arc<pb::Task>| {
+        let created = task.meta.and_then(|meta| time(&meta.created_at?));
+        task.id != old.id && (task.should_run() || created >= Some(drained))
     };
-    let created = new.meta.and_then(|meta| meta.created_at);
-    let deadline = created.as_ref().and_then(time).unwrap_or(pass.now) + MAX_WAIT;
-    let has_error = new.status.as_ref().is_some_and(|s| !s.err.is_empty());
-    let finds_no_node = new.observed() < pb::TaskState::Assigned && has_error;
-    if new.observed() >= pb::TaskState::Running || finds_no_node || deadline <= pass.now {
+    let successors = Vec::from_iter(slot.iter().filter(is_successor));
+    let ends_the_wait = |new: &&Arc<pb::Task>| {
+        let has_error = new.status.as_ref().is_some_and(|s| !s.err.is_empty());
+        let finds_no_node = new.observed() < pb::TaskState::Assigned && has_error;
+        new.should_run() && (new.observed() == pb::TaskState::Running || finds_no_node)
+    };
+    let deadline = drained + MAX_WAIT;
+    if successors.is_empty() {
+        task::create(pass, service, (old.slot, ""), pb::TaskState::Running)?;
+    } else if successors.iter().any(ends_the_wait) || deadline <= pass.now {
         return pass.set_desired(&old.id, pb::TaskState::Shutdown);
     }
     memory.handovers.insert(service.id.clone());

@@ -7,9 +7,10 @@ use raft_store::State;
 use swarm_wire::pb;
 use swarm_wire::pb::update_status::UpdateState;
 
+use super::global::{is_paused, node_filter};
 use super::slots::{self, Tasks};
 use super::task::is_dirty;
-use crate::ext::{NodeExt as _, TaskExt as _, task_name};
+use crate::ext::{TaskExt as _, task_name};
 use crate::pass::time;
 
 /// How long tasks may crash after a deploy, as they do until their database is up.
@@ -71,9 +72,10 @@ fn has_failed(service: &pb::Service, task: &pb::Task) -> bool {
 fn of_tasks(state: &State, service: &Arc<pb::Service>, sent: SystemTime) -> Outcome {
     let mut outcome = Outcome::AsStored;
     let mut finished = Vec::new();
+    let fits = node_filter(service);
     for ((_, node), mut tasks) in slots::all(state, service) {
         let node = state.nodes.get(&node);
-        if slots::is_global(service) && node.is_none_or(|node| node.evicts_tasks()) {
+        if slots::is_global(service) && node.is_none_or(|node| !fits(node) || is_paused(node)) {
             continue;
         }
         tasks.retain(|task| is_new(state, service, task));

@@ -33,9 +33,8 @@ pub fn reconcile(
             return Ok(());
         }
         if handover::is_leaving(&state, &atlas, service, task) {
-            let mut others = by_slot[&slots::key(service, task)].clone();
-            others.retain(|other| other.should_run() && other.id != task.id);
-            handover::advance(memory, pass, service, task, &others)?;
+            let slot = &by_slot[&slots::key(service, task)];
+            handover::advance(memory, pass, service, task, slot)?;
             continue;
         }
         let node = state.nodes.get(&task.node_id);

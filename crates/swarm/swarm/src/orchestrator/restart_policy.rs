@@ -42,7 +42,7 @@ pub fn should_restart(slot: &[Arc<pb::Task>], task: &pb::Task) -> bool {
     let created = |task: &pb::Task| task.meta.as_ref().and_then(|meta| meta.created_at);
     let mut same_spec: Vec<_> = slot
         .iter()
-        .filter(|t| t.spec_version == task.spec_version)
+        .filter(|t| t.spec_version == task.spec_version && t.job_iteration == task.job_iteration)
         .collect();
     same_spec.sort_by_key(|task| created(task).map(|at| (at.seconds, at.nanos)));
     // The first task is not a restart.

@@ -56,3 +56,18 @@ fn a_successor_that_never_starts_holds_the_drain_for_ten_minutes() {
         assert_eq!(sim.state.tasks[&old.id].should_run(), should_run);
     }
 }
+
+#[test]
+fn a_successor_that_fails_is_replaced_while_the_task_serves() {
+    let (mut sim, old) = drained(2, UpdateOrder::StartFirst);
+    let mut tasks = sim.tasks("web").into_iter();
+    let mut new = tasks.find(|task| task.id != old.id).unwrap().clone();
+    let status = new.status.get_or_insert_default();
+    status.set_state(pb::TaskState::Rejected);
+    sim.tx(|tx| tx.update(new));
+    sim.settle();
+    assert!(sim.state.tasks[&old.id].should_run());
+    sim.run();
+    assert_eq!((sim.tasks("web").len(), sim.running("web").len()), (3, 1));
+    assert_ne!(sim.running("web")[0].node_id, old.node_id);
+}

@@ -96,3 +96,19 @@ fn a_failed_run_is_reported_until_the_next_one_works() {
     wait(&mut sim, 10, Simulation::step_agents);
     assert!(!has_failed(&sim));
 }
+
+#[test]
+fn each_run_has_its_own_restart_attempts() {
+    let mut sim = scheduled();
+    sim.update_service("job", |spec| {
+        let restart = spec.task.as_mut().unwrap().restart.as_mut().unwrap();
+        restart.set_condition(pb::restart_policy::RestartCondition::OnFailure);
+        restart.max_attempts = 2;
+    });
+    wait(&mut sim, 45, Simulation::step_agents);
+    sim.failing_images.insert("a".into());
+    wait(&mut sim, 12, Simulation::step_agents);
+    let tasks = sim.tasks("job").into_iter();
+    let latest = tasks.filter(|task| task.job_iteration.unwrap().index == 5);
+    assert_eq!(latest.count(), 3);
+}
