@@ -53,7 +53,7 @@ fn the_exit_status_says_whether_the_new_version_runs() {
         "{changes}"
     );
     assert!(
-        changes.contains("root") && !changes.contains("sleep"),
+        changes.contains("uid=0") && !changes.contains("sleep"),
         "{changes}"
     );
     lab.assert_clean();
