@@ -63,7 +63,15 @@ async fn paths(State(api): State<Api>, nodes: Nodes, params: Params) -> Reply {
     }
     let mut asked = cluster.engines()?;
     if let Some(name) = name {
-        asked.retain(|node| node.name == name || node.id == name);
+        let is_listed = asked
+            .iter()
+            .any(|node| node.name == name || node.id == name);
+        let id = if is_listed {
+            name.to_owned()
+        } else {
+            cluster.node(name).await?.id
+        };
+        asked.retain(|node| node.name == id || node.id == id);
         if asked.is_empty() {
             return Err(Error::not_found(format!("node {name} not found")).into());
         }

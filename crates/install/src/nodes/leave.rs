@@ -363,9 +363,13 @@ async fn find_node(manager: &Manager, name: &str) -> Result<Node> {
         nodes.len() < 2,
         "several nodes are called {name}: name one by its id"
     );
-    nodes
-        .pop()
-        .with_context(|| format!("the swarm has no node {name}"))
+    if let Some(node) = nodes.pop() {
+        return Ok(node);
+    }
+    let by_prefix = manager
+        .get(&format!("/nodes/{}", encodings::percent::encode(name)))
+        .await;
+    by_prefix.with_context(|| format!("the swarm has no node {name}"))
 }
 
 async fn demote(manager: &Manager, name: &str, id: &str, timeout: Duration) -> Result<()> {

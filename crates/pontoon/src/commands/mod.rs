@@ -14,6 +14,7 @@ pub mod install;
 pub mod lab;
 pub mod mesh;
 pub mod migrate;
+mod names;
 pub mod network;
 pub mod node;
 mod node_ls;

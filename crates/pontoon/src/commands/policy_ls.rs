@@ -9,6 +9,7 @@ use encodings::printable;
 use engine_types::policies::{EffectivePolicy, Policies, Rule};
 
 use super::client::{format_arg, host_arg, request, scope_arg, scope_query, wants_json};
+use super::names::{WORKLOADS, name_of};
 use super::table::Table;
 
 const HEADER: [&str; 5] = ["NAME", "NETWORK", "MODE", "FROM", "TO"];
@@ -46,7 +47,18 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
         eprintln!("No containers from {nodes}: down, or running Docker");
     }
     if let Some(name) = matches.get_one::<String>("name") {
-        policies.retain(|policy| policy.stack == *name || policy.name == *name);
+        let has_name = |policy: &EffectivePolicy| policy.stack == *name || policy.name == *name;
+        if policies.iter().any(has_name) {
+            policies.retain(has_name);
+        } else {
+            let found = name_of(matches, &WORKLOADS, name)?.unwrap_or_default();
+            // A task has its service's policy.
+            let service = found
+                .split('.')
+                .next()
+                .filter(|_| found.matches('.').count() == 2);
+            policies.retain(|policy| policy.name == found || Some(&*policy.name) == service);
+        }
         if policies.is_empty() {
             bail!("no stack, Compose project, service or running container is named {name}");
         }

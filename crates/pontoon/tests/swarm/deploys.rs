@@ -36,6 +36,11 @@ fn the_exit_status_says_whether_the_new_version_runs() {
     h1.ok("docker service update -q --args 'sleep 2d' web");
     h1.ok("docker service rollback -q web");
     fails(
+        "update -q --update-failure-action continue --update-monitor 3s --restart-delay 1s --args 'sleep 0.5' web",
+        "keep failing",
+    );
+    h1.ok("docker service scale -d web=0");
+    fails(
         "create -q --name job --mode replicated-job --restart-condition none busybox false",
         "a task has failed: job.",
     );
@@ -49,7 +54,7 @@ fn the_exit_status_says_whether_the_new_version_runs() {
     let changes = pontoon(&h1, "swarm changes web");
     assert_eq!(
         changes.matches("ContainerSpec.Args").count(),
-        3,
+        4,
         "{changes}"
     );
     assert!(
@@ -204,5 +209,7 @@ fn a_worker_keeps_only_the_builds_that_a_task_a_rollback_or_a_user_needs() {
     // Tasks are known by the names that `docker` takes on the manager.
     let explained = pontoon(&h1, "network explain web.1 127.0.0.1");
     assert!(explained.contains("web.1."), "{explained}");
+    let id = h1.ok("docker service inspect -f {{.ID}} web");
+    assert!(pontoon(&h1, &format!("policy ls {id:.8}")).contains("web"));
     lab.assert_clean();
 }

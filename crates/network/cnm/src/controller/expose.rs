@@ -129,8 +129,17 @@ impl Controller {
     pub async fn hide(&self, network: &str) -> Result<()> {
         let mut progress = self.0.exposing.lock().await;
         let mut all = self.exposures()?;
+        let mut by_prefix = all.iter().filter(|own| own.network_id.starts_with(network));
+        let network = match (by_prefix.next(), by_prefix.next()) {
+            (Some(only), None)
+                if network.len() > 3 && !all.iter().any(|own| own.is_on(network)) =>
+            {
+                only.network_id.clone()
+            }
+            _ => network.to_owned(),
+        };
         if all
-            .extract_if(.., |exposure| exposure.is_on(network))
+            .extract_if(.., |exposure| exposure.is_on(&network))
             .count()
             == 0
         {

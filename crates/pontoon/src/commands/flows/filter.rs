@@ -1,11 +1,14 @@
 //! The flags that choose which flows are shown.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use clap::{Arg, ArgAction, ArgMatches};
 use engine_types::traffic::{FlowKey, Party, Verdict};
 use ipnet::IpNet;
+
+use crate::commands::names::{Kind, NETWORKS, WORKLOADS, name_of};
 
 #[derive(Clone)]
 struct Ports {
@@ -74,12 +77,39 @@ fn ports(text: &str) -> Result<Ports, &'static str> {
     }
 }
 
+/// The name of each object that a flag gives by its id, by that flag and id.
+pub type Names = BTreeMap<(&'static str, String), String>;
+
+/// An id that is unknown or ambiguous stays as it is, because a flow may name what no longer exists.
+pub fn look_up_ids(matches: &ArgMatches) -> Names {
+    let mut names = Names::new();
+    for flag in ["network", "service", "from", "to"] {
+        let kinds: &[Kind] = if flag == "network" {
+            &NETWORKS
+        } else {
+            &WORKLOADS
+        };
+        for id in matches.get_many::<String>(flag).into_iter().flatten() {
+            if let Ok(Some(name)) = name_of(matches, kinds, id) {
+                names.insert((flag, id.clone()), name);
+            }
+        }
+    }
+    names
+}
+
 /// A flow has to match every flag that is given, and one of the values of a repeated flag.
-pub fn is_wanted(matches: &ArgMatches, key: &FlowKey) -> bool {
+pub fn is_wanted(matches: &ArgMatches, names: &Names, key: &FlowKey) -> bool {
     let any = |flag, has: &dyn Fn(&str) -> bool| {
+        let is_meant = |given: &String| {
+            has(given)
+                || names
+                    .get(&(flag, given.clone()))
+                    .is_some_and(|name| has(name))
+        };
         matches
             .get_many::<String>(flag)
-            .is_none_or(|mut names| names.any(|name| has(name)))
+            .is_none_or(|mut given| given.any(is_meant))
     };
     let has_port = |ports: &Ports| {
         let protocol = ports.protocol.as_ref();
@@ -165,7 +195,7 @@ mod tests {
                 .args(args());
             let matches = command.try_get_matches_from(flags.split(' ')).ok();
             assert_eq!(
-                matches.map(|matches| is_wanted(&matches, &key)),
+                matches.map(|matches| is_wanted(&matches, &Names::new(), &key)),
                 expected,
                 "{flags}"
             );

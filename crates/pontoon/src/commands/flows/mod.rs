@@ -13,7 +13,7 @@ use encodings::printable;
 use engine_types::traffic::{Flow, FlowKey, Party, Totals, Traffic, Verdict};
 use jiff::{SignedDuration, Timestamp};
 
-use self::filter::{is_wanted, short_name};
+use self::filter::{is_wanted, look_up_ids, short_name};
 use self::log_file::LogFile;
 use super::client::{format_arg, host_arg, request, scope_arg, scope_query, wants_json};
 use super::table::Table;
@@ -132,20 +132,26 @@ fn list(matches: &ArgMatches) -> Result<()> {
     if matches.get_flag("follow") {
         return follow(matches, seconds);
     }
+    let names = look_up_ids(matches);
     let mut traffic = fetch(matches, seconds)?;
     report(&mut Vec::new(), gaps(&traffic));
     if recording_seconds(&traffic) == 0 && traffic.flows.is_empty() {
         eprintln!("Recording has just begun: run this again in a moment, or use --follow");
     }
-    traffic.flows.retain(|flow| is_wanted(matches, &flow.key));
+    traffic
+        .flows
+        .retain(|flow| is_wanted(matches, &names, &flow.key));
     print(matches, &traffic.flows, true, [0; 9])
 }
 
 /// Prints the flows of the last `history` seconds, and then what each second adds.
 fn follow(matches: &ArgMatches, history: Option<u64>) -> Result<()> {
+    let names = look_up_ids(matches);
     let fetch = |seconds| -> Result<Traffic> {
         let mut traffic = fetch(matches, seconds)?;
-        traffic.flows.retain(|flow| is_wanted(matches, &flow.key));
+        traffic
+            .flows
+            .retain(|flow| is_wanted(matches, &names, &flow.key));
         Ok(traffic)
     };
     let mut asked = Instant::now();

@@ -47,7 +47,7 @@ impl Deploy {
         let (state, message) = match swarm::outcome(view, stored, self.sent, self.is_rollback) {
             Outcome::Failed(cause) => (UpdateState::Paused, cause),
             Outcome::Finished => (UpdateState::Completed, "all tasks have finished".into()),
-            // The CLI would take that for success.
+            // The CLI would take that for success. This way, it waits until all tasks have run for the monitor period.
             Outcome::Retrying if status == Some(UpdateState::Completed) => {
                 (UpdateState::Updating, "update in progress".into())
             }

@@ -14,7 +14,7 @@ use swarm::records::Entries;
 use swarm_wire::pb;
 use swarm_wire::pb::node_status::State as NodeState;
 
-use super::lookup::{Named as _, find};
+use super::lookup::{Named as _, find, find_slot};
 use crate::data::ImageVolume;
 use crate::errors;
 use crate::node::Cluster;
@@ -29,11 +29,12 @@ const ATTEMPTS: usize = 5;
 impl Cluster {
     /// Lets the waiting tasks of `SERVICE` or `SERVICE.SLOT` start on the node `to`, or else on any.
     pub async fn release(&self, reference: &str, to: Option<&str>) -> Result<()> {
-        let (service, slot) = reference.split_once('.').unzip();
+        let to = to.map(|node| self.node_reference(node));
         let has_waited = AtomicBool::new(false);
         self.change_records(|view| {
-            let service = find(&view.services, service.unwrap_or(reference))?;
-            let to = to.map(|node| find(&view.nodes, node)).transpose()?;
+            let (service, slot) = find_slot(view, reference)?;
+            let slot = slot.as_deref();
+            let to = to.as_ref().map(|node| find(&view.nodes, node)).transpose()?;
             if to.is_none() && !has_waited.load(Ordering::Relaxed) {
                 homes::check_release(view, &service).map_err(Error::conflict)?;
             }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use engine_types::reference::{self, Unresolved};
 use engine_types::{Error, Filters, Result};
 use raft_store::Objects;
+use raft_store::State;
 use swarm_wire::pb;
 
 /// An object that can be found by name and filtered by label.
@@ -87,6 +88,24 @@ pub fn find<T: Named>(table: &Objects<T>, reference: &str) -> Result<Arc<T>> {
             T::KIND
         ))),
     }
+}
+
+/// Finds `SERVICE`, `SERVICE.SLOT`, or the slot of a task that is given by its full name or id.
+pub fn find_slot(view: &State, reference: &str) -> Result<(Arc<pb::Service>, Option<String>)> {
+    let mut parts = reference.split('.');
+    let error = match find(&view.services, parts.next().unwrap_or_default()) {
+        Ok(service) => return Ok((service, parts.next().map(str::to_owned))),
+        Err(error) => error,
+    };
+    // A shorter word is more likely a mistyped service.
+    let task = find(&view.tasks, reference)
+        .ok()
+        .filter(|_| reference.len() >= 12);
+    let task = task.ok_or(error)?;
+    Ok((
+        find(&view.services, &task.service_id)?,
+        Some(task.slot.to_string()),
+    ))
 }
 
 /// Applies the filters that all listings have: prefixes of id and name, exact names, labels.

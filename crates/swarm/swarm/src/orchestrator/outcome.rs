@@ -20,7 +20,7 @@ const GRACE: Duration = Duration::from_secs(30);
 pub enum Outcome {
     /// The service's own status tells the truth.
     AsStored,
-    /// A task has failed, and its successor does not run yet.
+    /// A task has failed, and its successor has yet to prove itself.
     Retrying,
     /// All tasks have done their work, and are not restarted.
     Finished,
@@ -93,6 +93,7 @@ fn of_tasks(state: &State, service: &Arc<pb::Service>, sent: SystemTime) -> Outc
             }
             continue;
         };
+        outcome = Outcome::Retrying;
         if present.observed() >= pb::TaskState::Running && !has_failed(service, present) {
             continue;
         }
@@ -100,7 +101,6 @@ fn of_tasks(state: &State, service: &Arc<pb::Service>, sent: SystemTime) -> Outc
         if failed.len() > 1 && is_late && !is_stack_starting(state, service) {
             return Outcome::Failed(format!("its tasks keep failing: {}", describe(last)));
         }
-        outcome = Outcome::Retrying;
     }
     if service.job_status.is_none() && !finished.is_empty() && !finished.contains(&false) {
         return Outcome::Finished;

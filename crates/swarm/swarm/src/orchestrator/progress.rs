@@ -1,12 +1,13 @@
 //! The progress of a rolling update.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use raft_store::State;
 use swarm_wire::pb;
 
-use super::slots::{Key, Tasks};
+use super::slots::{self, Key, Tasks};
 use crate::ext::TaskExt;
 
 pub struct Progress {
@@ -47,6 +48,18 @@ impl Progress {
             unplaced: BTreeSet::new(),
             watched_until: None,
             finished: false,
+        }
+    }
+
+    /// Monitors the first task of each slot that another leader has updated. Their time begins again, because their nodes may not
+    /// have reported a failure yet.
+    pub fn resume(&mut self, state: &State, service: &Arc<pb::Service>, dirty: &BTreeSet<&Key>) {
+        for (key, mut tasks) in slots::all(state, service) {
+            tasks.retain(|task| task.spec_version == self.version);
+            if let Some(first) = tasks.iter().min_by_key(|task| slots::order(task)) {
+                self.created.insert(first.id.clone(), None);
+                self.total += usize::from(!dirty.contains(&key));
+            }
         }
     }
 

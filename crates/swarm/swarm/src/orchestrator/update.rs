@@ -47,11 +47,14 @@ pub fn run(
     });
     if !continues {
         memory.updates.remove(&service.id);
-        if dirty.is_empty() {
+        let mut progress = Progress::new(service, dirty.len());
+        if status == Some(UpdateState::Updating) {
+            progress.resume(&state, service, &dirty);
+        }
+        if progress.total == 0 {
             return complete(pass, service);
         }
         begin(pass, service)?;
-        let progress = Progress::new(service, dirty.len());
         memory.updates.insert(service.id.clone(), progress);
     }
     let rolling_back = status == Some(UpdateState::RollbackStarted);

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use self::checks::NODE_TIMEOUT;
 use self::relay::{Relay, Reporter};
-use super::lookup::find;
+use super::lookup::{find, find_slot};
 use crate::data::Pass;
 use crate::node::Cluster;
 use crate::tasks::Question;
@@ -43,10 +43,10 @@ impl Cluster {
     ) -> Result<mpsc::UnboundedReceiver<MoveProgress>> {
         self.await_other_move().await?;
         let view = self.view().await?;
-        let (service, slot) = reference.split_once('.').unzip();
-        let service = find(&view.services, service.unwrap_or(reference))?;
-        let node = find(&view.nodes, to)?;
-        let plan = homes::plan(&view, &service, slot, &node.id).map_err(Error::conflict)?;
+        let (service, slot) = find_slot(&view, reference)?;
+        let node = find(&view.nodes, &self.node_reference(to))?;
+        let plan =
+            homes::plan(&view, &service, slot.as_deref(), &node.id).map_err(Error::conflict)?;
         let (lines, progress) = mpsc::unbounded_channel();
         let mover = Mover {
             cluster: self.clone(),

@@ -213,3 +213,25 @@ fn update_does_not_wait_for_a_silent_node() {
         assert!(sim.now < begin + Duration::from_secs(60), "{state:?}");
     }
 }
+
+#[test]
+fn a_new_leader_monitors_the_tasks_of_an_update_that_another_has_started() {
+    let mut sim = Simulation::new(2);
+    sim.service("web", 1, |spec| {
+        let update = spec.update.get_or_insert_default();
+        update.set_failure_action(FailureAction::Rollback);
+    });
+    sim.run();
+    sim.update_service("web", |spec| set_image(spec, "b"));
+    for _ in 0..10 {
+        sim.settle();
+        sim.step_agents();
+    }
+    let runs = |sim: &Simulation| image(sim.running("web")[0].spec.as_ref().unwrap()).to_owned();
+    assert_eq!(runs(&sim), "b");
+    sim.change_leader();
+    sim.settle();
+    sim.failing_images.insert("b".into());
+    sim.run();
+    assert_eq!(runs(&sim), "a");
+}
