@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::host::{
-    self, Edit, Journal, Manual, MeshSettings, OWN_PROGRAM, SettingChanges, Step, beside_docker,
-    engine_in_mesh, packages,
+    self, Edit, Journal, Manual, MeshSettings, OWN_PROGRAM, Step, beside_docker, engine_in_mesh,
+    packages,
 };
 use crate::ports;
 use crate::protocol::{
-    ApiCall, Installed, Membership, Operation, Reply, Request, ask, get, release,
+    ApiCall, Installed, Membership, Operation, Reply, Request, SettingChanges, ask, get, release,
 };
 use crate::run::{call, is_installed};
 

@@ -17,3 +17,5 @@ pub mod nodes;
 mod ports;
 mod protocol;
 mod run;
+
+pub use protocol::SettingChanges;

@@ -1,6 +1,6 @@
 //! What passes through ssh: one line of JSON for each message. Both ends are of one release.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, Lines};
 
-use crate::host::SettingChanges;
+/// New values by their keys. `None` removes a key.
+pub type SettingChanges = BTreeMap<String, Option<Value>>;
 
 #[derive(Serialize, Deserialize)]
 pub enum Request {

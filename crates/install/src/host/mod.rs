@@ -21,7 +21,7 @@ pub use self::engine_in_mesh::MeshSettings;
 pub(crate) use self::files::OWN_PROGRAM;
 pub use self::files::{Manual, stage};
 use self::files::{PREFIX, PROGRAM};
-pub use self::settings::{Edit, SettingChanges, read_settings};
+pub use self::settings::{Edit, read_settings};
 use self::steps::DOCKERS_SOCKET;
 pub use self::steps::{Journal, Step, is_running};
 pub(crate) use self::steps::{SERVICE, check_restart};

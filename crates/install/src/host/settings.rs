@@ -1,6 +1,5 @@
 //! Reads and changes a host's `daemon.json`.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -8,9 +7,6 @@ use serde_json::{Map, Value};
 
 use super::files::File;
 use super::steps::Step;
-
-/// New values by their keys. `None` removes a key.
-pub type SettingChanges = BTreeMap<String, Option<Value>>;
 
 /// The new text of the file.
 pub struct Edit {

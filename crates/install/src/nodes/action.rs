@@ -7,8 +7,7 @@ use anyhow::{Context as _, Result};
 use super::release::Platform;
 use super::remote::Remote;
 use super::terminal::report;
-use crate::host::SettingChanges;
-use crate::protocol::{Installed, Request};
+use crate::protocol::{Installed, Request, SettingChanges};
 
 pub enum Action {
     /// With what the host has already.

@@ -11,7 +11,7 @@ use engine_types::system::Info;
 use futures_util::future::join_all;
 
 use super::logins::Login;
-use super::manager::{ELECTION, Manager, address, retry, wait};
+use super::manager::{ELECTION, Manager, address, node_login, retry, wait};
 use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
 use crate::protocol::{ApiCall, Request, release};
@@ -127,7 +127,7 @@ impl Leave {
         host: &str,
         access: &Access,
     ) -> Result<(Remote, Node)> {
-        let listed = Login::of_node(host, &manager.nodes().await?)?;
+        let listed = node_login(host, &manager.nodes().await?)?;
         let login = listed.unwrap_or_else(|| Login::named_or_here(host));
         let connected = access.connect_as(&login).await;
         let (mut remote, _) = connected

@@ -3,13 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use engine_types::swarm;
 use serde::{Deserialize, Serialize};
 
-use super::manager::address;
-
-/// A shorter start of a node's id could be the name of a host.
-const SHORT_ID: usize = 12;
 /// Stands for the host that runs the command. No destination of ssh has a space.
 pub const THIS_HOST: &str = "this host";
 
@@ -79,24 +74,6 @@ impl Login {
             return Self::at(THIS_HOST);
         }
         Self::named(host)
-    }
-
-    /// Returns the way to a node that is named as in `docker node ls`. A host name without a remembered login is left to ssh.
-    pub fn of_node(name: &str, nodes: &[swarm::Node]) -> Result<Option<Self>> {
-        let has_id = |node: &&swarm::Node| name.len() >= SHORT_ID && node.id.starts_with(name);
-        if let Some(node) = nodes.iter().find(has_id) {
-            let saved = Self::load(&node.id)?;
-            return Ok(Some(saved.unwrap_or_else(|| Self::at(&address(node)))));
-        }
-        let named = Vec::from_iter(
-            nodes
-                .iter()
-                .filter(|node| node.description.hostname == name),
-        );
-        match named[..] {
-            [node] => Self::load(&node.id),
-            _ => Ok(None),
-        }
     }
 
     /// Returns the way to the host of the daemon at `url`, if that shows it.

@@ -215,6 +215,21 @@ pub fn address(node: &swarm::Node) -> String {
     }
 }
 
+/// Returns the way to a node that is named as in `docker node ls`. A host name without a remembered login is left to ssh.
+pub fn node_login(name: &str, nodes: &[swarm::Node]) -> Result<Option<Login>> {
+    // A shorter start of a node's id could be the name of a host.
+    let has_id = |node: &&swarm::Node| name.len() >= 12 && node.id.starts_with(name);
+    if let Some(node) = nodes.iter().find(has_id) {
+        let saved = Login::load(&node.id)?;
+        return Ok(Some(saved.unwrap_or_else(|| Login::at(&address(node)))));
+    }
+    let has_name = |node: &&swarm::Node| node.description.hostname == name;
+    match Vec::from_iter(nodes.iter().filter(has_name))[..] {
+        [node] => Login::load(&node.id),
+        _ => Ok(None),
+    }
+}
+
 fn needs_sudo(host: &str) -> bool {
     let socket = host.trim_start_matches("unix://");
     host == api_client::local_daemon()

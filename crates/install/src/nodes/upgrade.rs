@@ -10,11 +10,11 @@ use futures_util::{StreamExt as _, stream};
 
 use super::action::Action;
 use super::logins::Login;
-use super::manager::{Manager, address, wait};
+use super::manager::{Manager, address, node_login, wait};
 use super::remote::{Access, Remote};
 use super::terminal::{check_interrupt, report};
-use crate::host::{SettingChanges, check_nodes};
-use crate::protocol::{Request, release};
+use crate::host::check_nodes;
+use crate::protocol::{Request, SettingChanges, release};
 
 const AT_ONCE: usize = 32;
 const LOCKED: &str = "it is locked: run docker swarm unlock on it";
@@ -178,9 +178,8 @@ impl Upgrade {
         let nodes = manager.nodes().await?;
         check_nodes(&nodes).context("no node was changed")?;
         if !self.hosts.is_empty() {
-            let login = |host: &String| {
-                Ok(Login::of_node(host, &nodes)?.unwrap_or_else(|| Login::named(host)))
-            };
+            let login =
+                |host: &String| Ok(node_login(host, &nodes)?.unwrap_or_else(|| Login::named(host)));
             return self.hosts.iter().map(login).collect();
         }
         let mut hosts = Vec::new();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use install::host::SettingChanges;
+use install::SettingChanges;
 use install::nodes::{Access, Add, Leave, Release, Upgrade, interruptible, remove_node};
 use serde_json::Value;
 

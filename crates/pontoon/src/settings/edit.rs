@@ -3,7 +3,8 @@
 use std::io::Write as _;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use install::host::{Edit, SettingChanges, read_settings};
+use install::SettingChanges;
+use install::host::{Edit, read_settings};
 use serde_json::Value;
 
 use super::dockerd::{unit_file, unit_settings};

@@ -119,7 +119,7 @@ pub struct Settings {
     /// Shares networks with other hosts without a swarm.
     pub cluster_store: Option<ClusterStore>,
     pub mesh: Option<Mesh>,
-    /// The keys that are not [kept](kept), because a flag or daemon.json sets them.
+    /// The keys that are not [kept], because a flag or daemon.json sets them.
     pub given_keys: Vec<&'static str>,
     /// Describes each [kept setting](kept) that applies.
     pub kept: Vec<String>,

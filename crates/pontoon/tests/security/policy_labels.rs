@@ -97,7 +97,8 @@ fn labels_that_only_look_like_a_policy_are_refused() {
     host.ok("docker network create -o pontoon.allow.from=none -o pontoon.policy=audit net");
     run(&host, "db", "--network net -l pontoon.policy=enforce");
 
-    let said = host.ok("docker service update -d --force --replicas 1 old 2>&1");
+    let said =
+        host.ok("docker service update -d --no-resolve-image --image closed --replicas 1 old 2>&1");
     assert!(said.contains("an image cannot set a policy"), "{said}");
     wait_for_replicas(60, &host, "old", "1/1");
     let list = pontoon(&host, "policy ls");

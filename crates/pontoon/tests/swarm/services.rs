@@ -126,12 +126,15 @@ fn services_scale_update_and_replace_failed_tasks() {
     );
     let service = h1.json("docker service inspect -f '{{json .}}' web");
     let mut differences = Differences::default();
+    // Pontoon adds the build's id.
+    let shown = service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"].as_str();
+    let name = shown.unwrap().split('@').next().unwrap();
+    differences.compare("the image", "busybox:2", name);
     differences.compare_json(
         &service,
         [
             ("/Spec/Name", r#""web""#),
             ("/Spec/Mode/Replicated/Replicas", "2"),
-            ("/Spec/TaskTemplate/ContainerSpec/Image", r#""busybox:2""#),
             ("/PreviousSpec/TaskTemplate/ContainerSpec/Env", r#"["A=1"]"#),
             ("/Spec/TaskTemplate/RestartPolicy/Delay", "100000000"),
         ],

@@ -8,9 +8,9 @@ use crate::{Error, Result};
 pub const MAX_ENTRIES: usize = 4096;
 /// The bytes of a text. The runtime quotes it in its error, and hangs if that fills a pipe.
 pub const MAX_TEXT: usize = 16 << 10;
-/// The bytes of the [`LONG_TEXTS`]. The longest is a config of 1,000 KiB, in base64.
+/// The bytes of the `LONG_TEXTS`. The longest is a config of 1,000 KiB, in base64.
 pub const MAX_LONG_TEXT: usize = 2 << 20;
-/// The bytes of a key, which may be a path, and of the texts in [`NAMES`].
+/// The bytes of a key, which may be a path, and of the texts in `NAMES`.
 pub const MAX_NAME: usize = 4096;
 
 /// The lists and maps that have another limit than [`MAX_ENTRIES`].
