@@ -1,4 +1,4 @@
-//! What an upgrade or a change of settings has to do on one host.
+//! Chooses and applies the step that upgrades one host, or changes its settings.
 
 use std::path::PathBuf;
 

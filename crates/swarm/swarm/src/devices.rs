@@ -1,4 +1,4 @@
-//! What a service may ask of its nodes by labels of its containers, because the docker CLI drops these keys of a stack.
+//! Reads the container labels that ask for devices and privileges. The docker CLI drops the stack keys for those.
 //!
 //! Only the service's spec counts, never an image's labels.
 

@@ -20,7 +20,7 @@ use crate::schedule::{self, Schedule};
 /// A run that has not begun this long after its time counts as missed.
 const LATE: Duration = Duration::from_secs(60);
 
-/// What has become of a scheduled job's latest run.
+/// The result of a scheduled job's latest run, and the time of the next.
 pub struct Run {
     pub began: Option<SystemTime>,
     pub next: Option<SystemTime>,
