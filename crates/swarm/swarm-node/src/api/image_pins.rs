@@ -173,13 +173,7 @@ impl Cluster {
                     "a node of another architecture has its own image {name}, so each node runs its own"
                 ));
             }
-            None => {
-                let warning = format!(
-                    "image {name} is pinned to {:.19}: nodes with Pontoon get it from the managers, and need no registry",
-                    build.id
-                );
-                (build, Some(warning))
-            }
+            None => (build, None),
         };
         let label = Pin { name, ..pin }.to_string();
         container.labels.insert(LABEL.to_owned(), label);
