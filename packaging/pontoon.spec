@@ -13,7 +13,7 @@ License: Apache-2.0 AND MIT AND BSD-2-Clause AND BSD-3-Clause AND LGPL-2.1-only 
 License: Apache-2.0 AND MIT
 Requires: (runc or crun)
 %endif
-Requires: ca-certificates, conmon, procps-ng, systemd
+Requires: ca-certificates, procps-ng, systemd
 Requires(pre): shadow-utils
 Recommends: buildah, catatonit, git-core, xz
 

@@ -6,6 +6,7 @@
 #   3. The scripts of Docker's .deb packages neither start nor stop these units, and apt keeps the programs that Pontoon runs.
 #      Those of its .rpm packages cannot be kept from disabling the units, so dnf refuses to remove these packages.
 #   4. The host has a docker command, and Compose if its package sources have that.
+#   5. The daemon shows its volumes and logs in /var/lib/docker, as read-only mounts.
 units=/etc/systemd/system
 # systemctl disable removes the names in /etc. Those here stay, so that the running units keep them.
 lasting=/usr/local/lib/systemd/system
@@ -132,7 +133,7 @@ tell_apt() {
 		echo "This host has its own /usr/sbin/policy-rc.d. Unless that denies docker, removing Docker's package stops Pontoon." >&2
 	fi
 	# They may have come with Docker's package, and would go with it. Pontoon's own package depends on them.
-	[ -e /usr/bin/pontoon ] || apt-mark showauto runc crun containerd.io conmon tini | xargs -r apt-mark -qq manual
+	[ -e /usr/bin/pontoon ] || apt-mark showauto runc crun containerd.io tini | xargs -r apt-mark -qq manual
 }
 
 # with_deadline COMMAND...: once a package source has not answered in time, none is asked again.
@@ -256,6 +257,11 @@ take_dockers_place() {
 leave_dockers_place() {
 	[ -e $units/pontoon.socket.d/docker.conf ] || has_dockers_name || return 0
 	stop_units
+	for view in /var/lib/docker/volumes /var/lib/docker/containers; do
+		if grep -q " $view ro,nosuid,nodev,noexec" /proc/self/mountinfo; then
+			umount -l $view && rmdir $view /var/lib/docker 2>/dev/null || true
+		fi
+	done
 	for file in /usr/sbin/policy-rc.d /etc/dnf/protected.d/pontoon.conf $generator $cli $compose; do
 		if is_ours "$file"; then rm "$file"; fi
 	done

@@ -17,42 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 pub async fn check(report: &mut Report, settings: Option<&Settings>) {
     let runtime = settings.and_then(|s| s.runtime.as_deref());
     let runtime = runtime.unwrap_or("runc");
-    for name in [runtime, "conmon"] {
-        let Some(program) = engine::find_program(name) else {
-            let text = format!("{name} is missing: no container starts");
-            report.problem(CHECK, text, &format!("install {name}"));
-            continue;
-        };
-        let version = ask_version(&program).await;
-        if let Ok(text) = &version
-            && text.starts_with("crun version")
-        {
-            report.warning(
-                CHECK,
-                "builds use crun, which lets their steps open the host's console",
-                "install runc, and remove the setting default-runtime",
-            );
-            if !engine::can_replace_runc(text) {
-                report.warning(
-                    CHECK,
-                    "new containers get a crun that is old, faulty or incomplete",
-                    "upgrade crun, or install runc and make it the default runtime",
-                );
-            }
-        }
-        if name == runtime && version.is_ok() {
-            check_escapes(
-                report,
-                &program,
-                settings.is_some_and(|s| s.refuses_escapes),
-            );
-        }
-        if let Err(error) = version {
-            let text = format!("{name} is broken: {} --version: {error}", program.display());
-            let advice = format!("install {name} again: no container starts without it");
-            report.problem(CHECK, text, &advice);
-        }
-    }
+    check_runtime(report, runtime, settings).await;
     for (name, user, package) in [
         ("ps", "docker top", "procps"),
         ("buildah", "docker build", "buildah"),
@@ -98,8 +63,45 @@ pub async fn check(report: &mut Report, settings: Option<&Settings>) {
     }
     report.otherwise_ok(
         CHECK,
-        format!("{runtime}, conmon, ps, buildah, git and xz are installed"),
+        format!("{runtime}, ps, buildah, git and xz are installed"),
     );
+}
+
+async fn check_runtime(report: &mut Report, name: &str, settings: Option<&Settings>) {
+    let Some(program) = engine::find_program(name) else {
+        let text = format!("{name} is missing: no container starts");
+        report.problem(CHECK, text, &format!("install {name}"));
+        return;
+    };
+    let version = ask_version(&program).await;
+    if let Ok(text) = &version
+        && text.starts_with("crun version")
+    {
+        report.warning(
+            CHECK,
+            "builds use crun, which lets their steps open the host's console",
+            "install runc, and remove the setting default-runtime",
+        );
+        if !engine::can_replace_runc(text) {
+            report.warning(
+                CHECK,
+                "new containers get a crun that is old, faulty or incomplete",
+                "upgrade crun, or install runc and make it the default runtime",
+            );
+        }
+    }
+    if version.is_ok() {
+        check_escapes(
+            report,
+            &program,
+            settings.is_some_and(|s| s.refuses_escapes),
+        );
+    }
+    if let Err(error) = version {
+        let text = format!("{name} is broken: {} --version: {error}", program.display());
+        let advice = format!("install {name} again: no container starts without it");
+        report.problem(CHECK, text, &advice);
+    }
 }
 
 fn check_escapes(report: &mut Report, program: &Path, is_refused: bool) {

@@ -5,7 +5,7 @@
 //!  stream   0 0 0    length, u32 BE  payload        stream: 1 stdout, 2 stderr, 3 error of the daemon
 //! ```
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use engine::StdStream;
 
 use crate::version::ApiVersion;
@@ -25,17 +25,20 @@ impl Framing {
         }
     }
 
-    /// Returns `payload` as it is sent to the client. Chunks are always much smaller than 4 GiB, the limit of a frame.
-    pub fn encode(self, stream: StdStream, payload: Bytes) -> Bytes {
+    /// Returns what goes in front of a payload. Chunks are always much smaller than 4 GiB, the limit of a frame.
+    pub fn header(self, stream: StdStream, length: usize) -> Bytes {
         if self.tty {
-            return payload;
+            return Bytes::new();
         }
-        let mut frame = BytesMut::with_capacity(8 + payload.len());
-        frame.put_u8(stream as u8);
-        frame.put_bytes(0, 3);
-        frame.put_u32(u32::try_from(payload.len()).unwrap_or(u32::MAX));
-        frame.put(payload);
-        frame.freeze()
+        let length = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
+        [[stream as u8, 0, 0, 0], length].concat().into()
+    }
+
+    /// Returns `payload` as it is sent to the client.
+    pub fn encode(self, stream: StdStream, payload: Bytes) -> Bytes {
+        [self.header(stream, payload.len()), payload]
+            .concat()
+            .into()
     }
 }
 

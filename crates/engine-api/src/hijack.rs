@@ -9,7 +9,7 @@ use admission::Admitted;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use engine::{Attached, StdStream};
 use futures_util::future::{BoxFuture, try_join};
 use futures_util::{Stream, StreamExt, TryStreamExt};
@@ -29,6 +29,8 @@ use crate::framing::Framing;
 use crate::version::ApiVersion;
 
 const BUFFER: usize = 32 << 10;
+/// The most input that goes to a process in one piece.
+const BULK_INPUT: usize = 256 << 10;
 /// How long the last input of a client that has left may take to reach another node.
 const LINGER: Duration = Duration::from_secs(5);
 
@@ -114,7 +116,7 @@ async fn take_over(io: Upgraded) -> Client {
             head_read(&io.stream).await;
             let gone = Box::pin(client_gone(engine::hung_up(io.stream.as_fd())));
             let (reader, writer) = tokio::io::split(io);
-            let reader = Box::new(Cursor::new(read_buf).chain(reader));
+            let reader = Box::new(AsyncReadExt::chain(Cursor::new(read_buf), reader));
             Client {
                 reader,
                 writer: Box::new(writer),
@@ -207,10 +209,11 @@ pub async fn copy(
     keys: DetachKeys,
 ) {
     let keys = attached.tty.then_some(keys);
-    let mut output = std::pin::pin!(output(attached.output, framing));
+    let mut output = attached.output;
     let send = async {
-        while let Some(chunk) = output.next().await {
-            if writer.write_all(&chunk).await.is_err() || writer.flush().await.is_err() {
+        while let Some((stream, bytes)) = output.recv().await {
+            let mut frame = framing.header(stream, bytes.len()).chain(bytes);
+            if writer.write_all_buf(&mut frame).await.is_err() || writer.flush().await.is_err() {
                 return;
             }
         }
@@ -243,20 +246,17 @@ async fn forward_input(
     mut stdin: Option<mpsc::Sender<Bytes>>,
     mut keys: Option<DetachKeys>,
 ) -> InputEnd {
-    let mut buffer = vec![0; BUFFER];
+    let mut room = BUFFER;
     loop {
-        let n = match reader.read(&mut buffer).await {
-            Ok(n) if n > 0 => n,
-            _ => return InputEnd::Closed,
+        let mut passed = Vec::with_capacity(room);
+        let Ok(length @ 1..) = reader.read_buf(&mut passed).await else {
+            return InputEnd::Closed;
         };
-        let mut passed = Vec::with_capacity(n);
-        let detached = match &mut keys {
-            Some(keys) => keys.feed(&buffer[..n], &mut passed),
-            None => {
-                passed.extend_from_slice(&buffer[..n]);
-                false
-            }
-        };
+        room = if length < BUFFER { BUFFER } else { BULK_INPUT };
+        let mut detached = false;
+        if let Some(keys) = &mut keys {
+            detached = keys.feed(&std::mem::take(&mut passed), &mut passed);
+        }
         if !passed.is_empty()
             && let Some(sender) = &stdin
             && sender.send(passed.into()).await.is_err()

@@ -148,9 +148,7 @@ async fn running_release() -> Result<String> {
     }
     let info = info().await?;
     let running = release(&info.server_version);
-    Ok(running
-        .context("this node runs Docker: see pontoon migrate")?
-        .into())
+    running.context("this node runs Docker: see pontoon migrate")
 }
 
 impl Agent {
@@ -266,7 +264,7 @@ impl Agent {
             // A reply that cannot be decoded is from another engine.
             let info: Info = from_reply(&reply).unwrap_or_default();
             let running = release(&info.server_version);
-            host::check_peer(running.context("another engine answers on Docker's socket")?)?;
+            host::check_peer(&running.context("another engine answers on Docker's socket")?)?;
             if info.swarm.local_node_state == "inactive" {
                 check(|_| true).await?;
                 self.journal.apply(host::plan_user().as_slice())?;

@@ -3,7 +3,7 @@
 //! ```text
 //!   pontoon node add, upgrade                 each host
 //!   nodes ── ssh ──────────────────────────►  login.sh: becomes root, receives the program, runs it
-//!         ◄─ requests and replies ─────────►  agent ──► host: files, units, runc and conmon
+//!         ◄─ requests and replies ─────────►  agent ──► host: files, units and runc
 //!                                                   ──► the daemon's socket
 //! ```
 //!

@@ -225,6 +225,6 @@ pub async fn get<T: Default + DeserializeOwned>(host: &str, path: &str) -> Resul
 }
 
 /// Returns Pontoon's release from an engine's version, or `None` for Docker.
-pub fn release(version: &str) -> Option<&str> {
-    Some(version.split_once("+pontoon.")?.1)
+pub fn release(version: &str) -> Option<String> {
+    Some(version.split_once("+pontoon.")?.1.replace('-', "."))
 }

@@ -129,6 +129,11 @@ impl Journal {
         self.own.clone().unwrap_or_else(|| volumes.collect())
     }
 
+    /// The data root that Docker had.
+    pub fn dockers_root(&self) -> Option<&Path> {
+        Some(&self.roots.as_ref()?.docker)
+    }
+
     pub fn is_interrupted(&self) -> bool {
         !self.complete || self.unfinished.is_some()
     }

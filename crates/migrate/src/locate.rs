@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
+use engine::dockers_view::{DOCKERS_ROOT, is_view};
 use engine_types::system::Info;
 
 use crate::api::Api;
@@ -12,7 +13,6 @@ use crate::folders::is_same_file;
 use crate::request::{Host, Request, StoreKind};
 use crate::roots::Roots;
 
-const DEFAULT_ROOT: &str = "/var/lib/docker";
 const ASK_DOCKERD: &str = "start dockerd, so that it can be asked";
 
 /// Finds the data that is to move to Pontoon.
@@ -98,7 +98,7 @@ pub fn usual(request: &Request) -> Roots {
         .docker_root
         .as_ref()
         .or(request.configured_docker_root.as_ref());
-    let docker = given.cloned().unwrap_or(DEFAULT_ROOT.into());
+    let docker = given.cloned().unwrap_or(DOCKERS_ROOT.into());
     let mut stores = vec![Store::Overlay2];
     stores.extend(
         containerd_roots(request, &docker)
@@ -153,7 +153,7 @@ fn from_files(request: &Request) -> Result<Roots> {
             "Docker's data root may not be {shown}, because {doubt}: {ASK_DOCKERD}, or name the root with --from"
         );
     }
-    if !root.join("containers").is_dir() || is_remapped(root) {
+    if !has_containers(root) || is_remapped(root) {
         bail!(
             "{shown} is no data root of Docker, or one with userns-remap: {ASK_DOCKERD}, or name the root with --from"
         );
@@ -181,6 +181,11 @@ fn from_files(request: &Request) -> Result<Roots> {
     }
     roots.stores = vec![used.pop().unwrap_or(Store::Overlay2)];
     Ok(roots)
+}
+
+fn has_containers(root: &Path) -> bool {
+    let folder = root.join("containers");
+    folder.is_dir() && !is_view(&folder)
 }
 
 /// Fails if images and containers are of several storage drivers, or of one that cannot be read.
@@ -227,9 +232,9 @@ fn is_remapped(dir: &Path) -> bool {
 fn doubt_about(root: &Path) -> Option<String> {
     let last_run = containerds_root("/run/docker/containerd/containerd.toml");
     let last_run = last_run.as_ref().and_then(|root| root.ancestors().nth(2));
-    let usual = [DEFAULT_ROOT, "/var/snap/docker/common/var-lib-docker"].map(Path::new);
+    let usual = [DOCKERS_ROOT, "/var/snap/docker/common/var-lib-docker"].map(Path::new);
     for other in usual.into_iter().chain(last_run) {
-        if other.join("containers").is_dir() && !is_same_file(other, root) {
+        if has_containers(other) && !is_same_file(other, root) {
             return Some(format!("{} is one too", other.display()));
         }
     }

@@ -100,8 +100,10 @@ impl Roots {
         self.container(id).join("upper")
     }
 
-    pub fn log(&self, id: &str) -> PathBuf {
-        self.container(id).join("container.log")
+    /// The file that Pontoon writes the log of one of Docker's containers to.
+    pub fn log(&self, id: &str, container: &docker::Container) -> PathBuf {
+        let name = engine::offline::log_name(id, &container.host_config.log_config);
+        self.container(id).join(name)
     }
 
     /// Whether emptying Docker's root would take data from Pontoon.

@@ -14,7 +14,9 @@ use crate::inventory::{Container, Endpoint, Image, Inventory, Mount, Plugin, Sid
 use crate::roots::Roots;
 
 pub fn has_docker_volumes(root: &Path) -> bool {
-    docker::volumes(&root.join("volumes")).is_ok_and(|all| !all.is_empty())
+    let folder = root.join("volumes");
+    !engine::dockers_view::is_view(&folder)
+        && docker::volumes(&folder).is_ok_and(|all| !all.is_empty())
 }
 
 /// Brings tags and digests into the form that Pontoon shows. Invalid ones stay as they are.

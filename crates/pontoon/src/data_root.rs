@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use engine::dockers_view::{self, DOCKERS_ROOT};
 use subprocess::systemctl::{self, MissingMount};
 use tracing::{info, warn};
 
 /// Only dockerd creates these. Its `volumes/metadata.db` is no sign: users copy it with volumes.
-const DOCKERS_FILES: [&str; 4] = ["network/files/local-kv.db", "image", "overlay2", "buildkit"];
+const DOCKERS_FILES: [&str; 2] = ["network/files/local-kv.db", "buildkit"];
 /// Docker's mode. Volumes and layers keep the modes that containers see, set-uid bits included,
 /// so nobody else may pass through the root.
 const MODE: u32 = 0o710;
@@ -113,7 +114,35 @@ fn refuse_others_files(root: &Path) -> Result<()> {
 }
 
 pub fn is_dockers(root: &Path) -> bool {
-    DOCKERS_FILES.iter().any(|name| root.join(name).exists())
+    dockers_file(root).is_some()
+}
+
+fn dockers_file(root: &Path) -> Option<PathBuf> {
+    let mut names = DOCKERS_FILES.to_vec();
+    if !engine::has_tool_links(root) {
+        names.extend(["image", "overlay2"]);
+    }
+    names
+        .into_iter()
+        .map(|name| root.join(name))
+        .find(|path| path.exists())
+}
+
+/// Shows our volumes and logs in Docker's data root, if this daemon has Docker's socket or its data.
+pub fn show_as_dockers(data_root: &Path, has_dockers_socket: bool) -> Result<()> {
+    let usual = Path::new(DOCKERS_ROOT);
+    let journal = migrate::Journal::load(data_root)?;
+    let former = journal.as_ref().and_then(migrate::Journal::dockers_root);
+    if has_dockers_socket || former == Some(usual) {
+        dockers_view::open(usual, data_root)?;
+    } else {
+        dockers_view::close(usual, data_root)?;
+    }
+    // The user may have removed it with Docker.
+    if let Some(former) = former.filter(|former| *former != usual && former.exists()) {
+        dockers_view::open(former, data_root)?;
+    }
+    Ok(())
 }
 
 /// Both engines keep different things under the same names, and remove what they do not know.
@@ -122,8 +151,7 @@ pub fn is_dockers(root: &Path) -> bool {
 fn refuse_dockers(root: &Path) -> Result<()> {
     let shown = root.display();
     let in_use = dockers_container(root)?.or_else(|| dockers_swarm(root));
-    let mut files = DOCKERS_FILES.iter().map(|name| root.join(name));
-    let Some(sign) = in_use.clone().or_else(|| files.find(|path| path.exists())) else {
+    let Some(sign) = in_use.clone().or_else(|| dockers_file(root)) else {
         return Ok(());
     };
     let sign = sign.display();
@@ -136,7 +164,7 @@ fn refuse_dockers(root: &Path) -> Result<()> {
     if in_use.is_some() {
         bail!(
             "{shown} is also Docker's data root, and {sign} is Docker's: set another --data-root, or \
-             move Docker's containers (the directories with a config.v2.json) and its swarm directory out of \
+             move Docker's containers (the directories with a hostconfig.json) and its swarm directory out of \
              this one. Nothing was changed"
         );
     }
@@ -151,7 +179,8 @@ fn dockers_container(root: &Path) -> Result<Option<PathBuf>> {
     let containers =
         disk::entries(&dir).with_context(|| format!("cannot read {}", dir.display()))?;
     let mut folders = containers.iter().map(|entry| entry.path());
-    Ok(folders.find(|folder| folder.join("config.v2.json").exists()))
+    Ok(folders
+        .find(|folder| folder.join("config.v2.json").exists() && !engine::has_tool_files(folder)))
 }
 
 /// Every node of a swarm has this file. Docker's is a Bolt database.

@@ -174,6 +174,10 @@ pub fn log(data: &[u8]) {
     let Some((time, stream, ends, text)) = fuzzing::log_record(data) else {
         return;
     };
+    if matches!(data[0], b'{' | 0) {
+        // JSON has many ways to write the same record.
+        return;
+    }
     let stream = match stream {
         StdStream::Stderr => "stderr",
         _ => "stdout",
@@ -182,7 +186,7 @@ pub fn log(data: &[u8]) {
     let mut again = format!("{time} {stream} {tag}").into_bytes();
     if again.len() < data.len() {
         again.push(b' ');
-        again.extend_from_slice(text);
+        again.extend(text);
     }
     assert_eq!(again, data);
 }

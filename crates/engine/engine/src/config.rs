@@ -28,7 +28,6 @@ pub struct Config {
     pub refuses_escapes: bool,
     /// `prefers_crun` also applies in the scopes of systemd, where crun has another layout of cgroups than runc.
     pub crun_under_systemd: bool,
-    pub conmon: PathBuf,
     pub labels: Vec<String>,
     /// Folders with specifications of devices (CDI). The later ones take precedence.
     pub device_specs: Vec<PathBuf>,

@@ -145,7 +145,7 @@ impl Inner {
     /// Chooses the runtime of a new container that names none.
     pub async fn runtime_for(&self, host: &HostConfig) -> String {
         let in_scope = cgroup::is_managed(cgroup::parent(host, &self.config.cgroup_parent));
-        // With crun, an exec inherits its OOM score from conmon, and conmon 2.1 resets that to 0.
+        // With crun, an exec inherits its OOM score from monitor, and monitor 2.1 resets that to 0.
         let allows_crun = (!in_scope || (self.config.crun_under_systemd && systemd::has_bus()))
             && host.oom_score_adj == 0
             && !seccomp::is_custom(host, &self.config.defaults.seccomp);

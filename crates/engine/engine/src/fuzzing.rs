@@ -69,10 +69,15 @@ pub fn load(
 }
 
 /// Time, stream, whether the line is complete, and text of a log record.
-pub fn log_record(line: &[u8]) -> Option<(&str, StdStream, bool, &[u8])> {
+pub fn log_record(line: &[u8]) -> Option<(&str, StdStream, bool, Vec<u8>)> {
     let line = line::parse(line)?;
     let _ = line.timestamp();
-    Some((line.time, line.stream, line.complete, line.text))
+    Some((
+        line.time,
+        line.stream,
+        line.complete,
+        line.text.into_owned(),
+    ))
 }
 
 /// Reads the filters that have a grammar of their own, and the values of `expand` as words of a Dockerfile.

@@ -6,13 +6,13 @@
 //!      ┌───▼────┐  sandboxes  ┌─────┐
 //!      │ Engine ├────────────►│ cnm │     crate `registry`: pull and push
 //!      └┬──┬───┬┘             └─────┘
-//!       │  │   │ conmon + OCI runtime (programs, one conmon per container and exec)
+//!       │  │   │ pontmon + OCI runtime (programs, one monitor per container and exec)
 //!       ▼  ▼   ▼
 //!    redb  layers on overlayfs  ── <data-root>
 //!               bundles, streams ── <exec-root>
 //! ```
 //!
-//! Running containers take precedence over what is stored: at start the engine looks for live conmons and takes over their
+//! Running containers take precedence over what is stored: at start the engine looks for live monitors and takes over their
 //! containers. So it can be stopped, replaced or killed at any moment without affecting a container.
 //!
 //! It knows nothing of services: a swarm task is a container that somebody else names, connects and restarts.
@@ -27,7 +27,7 @@
 //!   a file that `archive/unpack.rs` reads while it grows.
 //! * **`docker build`** is in the crate `builder`, which uses [`toolkit`].
 //! * **`docker plugin`**: `plugin/mod.rs` has a map.
-//! * **Logs**: conmon writes them (`log/files.rs`, `log/rotation.rs`). `log/reader.rs` serves
+//! * **Logs**: the crate `monitor` writes and rotates them. `log/reader.rs` serves
 //!   `docker logs`, and `log/forward/forwarder.rs` the drivers that send them elsewhere.
 
 mod archive;
@@ -69,9 +69,11 @@ pub use archive::chunks::Chunks;
 pub use config::{Config, Defaults, Transfers};
 pub use container::commit::{Change, CommitOptions};
 pub use container::exec::ClaimedExec;
+pub use container::tool_files::{has_tool_files, has_tool_links};
 pub use container::wait::WaitCondition;
 pub use engine::Engine;
 pub use events::Events;
+pub use files::dockers_view;
 pub use image_commands::transfer::Progress;
 pub use log::config::check_log;
 pub use log::details::check_log_details;

@@ -11,7 +11,7 @@ use serde_json::Value;
 /// Another daemon, found by a container that it left running.
 #[derive(Debug, PartialEq, Eq)]
 pub struct OtherDaemon {
-    /// Pid of the container's conmon.
+    /// Pid of the container's monitor.
     pub pid: u32,
     pub data_root: PathBuf,
     pub exec_root: PathBuf,
@@ -26,8 +26,9 @@ impl OtherDaemon {
         let mut found = processes.filter_map(|process| {
             let pid = process.file_name().to_str()?.parse().ok()?;
             let file = |name| process.path().join(name);
-            let is_conmon = fs::read(file("comm")).is_ok_and(|name| name == b"conmon\n");
-            if !is_conmon || fs::read_link(file("ns/net")).ok()? != here {
+            let name = fs::read_to_string(file("comm")).ok()?;
+            let is_monitor = [monitor::NAME, "conmon"].contains(&name.trim_end());
+            if !is_monitor || fs::read_link(file("ns/net")).ok()? != here {
                 return None;
             }
             let arguments = fs::read(file("cmdline")).ok()?;

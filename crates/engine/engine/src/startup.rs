@@ -8,6 +8,7 @@ use engine_types::{Error, Result};
 use tokio::sync::{Semaphore, watch};
 
 use crate::config::Config;
+use crate::container::tool_files;
 use crate::database::{Records, STORE};
 use crate::engine::{Engine, Inner};
 use crate::error::Doing;
@@ -19,7 +20,7 @@ use crate::log::changes::Watches;
 use crate::log::forward::plugin::PluginLogs;
 use crate::metrics::Metrics;
 use crate::plugin::host::PluginHost;
-use crate::runtime::{apparmor, cgroup, exit_codes};
+use crate::runtime::{apparmor, cgroup, conmon};
 use crate::state::containers::Containers;
 use crate::state::execs::Execs;
 use crate::volume::sources;
@@ -53,7 +54,11 @@ impl Engine {
             disk::create_dirs(&dir, mode).doing(format!("create {}", dir.display()))?;
             set_mode(&dir, mode)?;
         }
-        exit_codes::open(exec_root).doing("create the folder for exit codes")?;
+        // Stacks bind it, also on a host without volumes. On a full disk, the first volume creates it.
+        let _ = disk::create_dirs(&data_root.join("volumes"), 0o701);
+        if let Err(error) = tool_files::link(data_root) {
+            tracing::warn!(%error, "cannot create the links by which cAdvisor finds containers");
+        }
         sources::sweep(exec_root);
         let images = Images::open(data_root, store.clone(), loaded.images, loaded.references)?;
         let transfers = config.transfers;
@@ -127,7 +132,7 @@ impl Engine {
         let containers = self.inner.containers.all();
         if containers.iter().all(|c| c.process().is_none()) {
             cgroup::remove_parent(&self.inner.config.cgroup_parent, None);
-            exit_codes::close(&self.inner.config.exec_root);
+            conmon::unmount_spares(&self.inner.config.exec_root);
         }
     }
 }

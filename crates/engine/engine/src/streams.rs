@@ -1,7 +1,7 @@
 //! Standard streams of containers and execs, as they pass between a client and the task that serves it.
 
 use bytes::Bytes;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StdStream {
@@ -11,6 +11,9 @@ pub enum StdStream {
     /// An error of the daemon, which ends the output. Clients do not take it for a line of the log.
     DaemonError = 3,
 }
+
+/// How many pieces of a stream wait for their receiver. Each may have 256 KiB.
+const QUEUE: usize = 4;
 
 /// Sends the output of a process or a log to a client.
 pub(crate) type Output = mpsc::Sender<(StdStream, Bytes)>;
@@ -31,8 +34,11 @@ pub(crate) struct Client {
     pub stderr: bool,
     pub output: Output,
     pub stdin: Option<mpsc::Receiver<Bytes>>,
-    /// Keep the connection to conmon, and read on, after the client has gone: conmon would close the process's stdin.
+    /// Keep the connection to a conmon, and read on, after the client has gone: conmon would close the process's stdin.
     pub linger: bool,
+    /// For a client that reads the log first: gets the time up to which the log has what the streams lack. If it is
+    /// dropped, that time is now.
+    pub end_of_log: Option<oneshot::Sender<jiff::Timestamp>>,
 }
 
 impl Client {
@@ -43,8 +49,8 @@ impl Client {
         stderr: bool,
         linger: bool,
     ) -> (Attached, Self) {
-        let (output, received) = mpsc::channel(16);
-        let (input, stdin) = match stdin.then(|| mpsc::channel(16)) {
+        let (output, received) = mpsc::channel(QUEUE);
+        let (input, stdin) = match stdin.then(|| mpsc::channel(QUEUE)) {
             Some((send, receive)) => (Some(send), Some(receive)),
             None => (None, None),
         };
@@ -59,6 +65,7 @@ impl Client {
             output,
             stdin,
             linger,
+            end_of_log: None,
         };
         (attached, client)
     }

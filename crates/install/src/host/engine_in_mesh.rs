@@ -82,7 +82,7 @@ async fn check_daemon() -> Result<()> {
 }
 
 fn check_release(info: &Info) -> Result<()> {
-    check_peer(release(&info.server_version).context("another engine answers on its socket")?)
+    check_peer(&release(&info.server_version).context("another engine answers on its socket")?)
 }
 
 /// Fails if the host cannot join. Returns its settings if it is in a mesh already.

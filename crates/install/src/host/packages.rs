@@ -36,7 +36,6 @@ fn runtime() -> &'static str {
 /// Returns the packages that the host lacks.
 pub fn missing(has_own_runc: bool) -> Result<Vec<&'static str>> {
     let mut names = Vec::from_iter((!has_own_runc).then(runtime));
-    names.push("conmon");
     names.retain(|name| !is_installed(name));
     if !has_apt() && !is_installed("dnf") {
         if !names.is_empty() {

@@ -69,7 +69,7 @@ pub fn check_nodes(nodes: &[swarm::Node]) -> Result<()> {
     for node in nodes {
         let description = &node.description;
         if let Some(release) = release(&description.engine.engine_version)
-            && is_too_old(release)
+            && is_too_old(&release)
         {
             let name = description.hostname.escape_debug();
             outdated.push(format!("{name} ({})", release.escape_debug()));
@@ -101,7 +101,8 @@ pub async fn check_cluster() -> Result<Option<String>> {
         }
         return Ok(None);
     };
-    let Some(running) = release(&info.server_version).or(installed.as_deref()) else {
+    let running = release(&info.server_version);
+    let Some(running) = running.as_deref().or(installed.as_deref()) else {
         return Ok(None);
     };
     if has_peers(&daemon, &info).await {

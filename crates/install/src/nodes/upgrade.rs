@@ -56,7 +56,7 @@ impl Node {
         );
         let seen = manager.node(&self.listed.id).await?;
         ensure!(
-            seen.status.state == "ready" && listed_release(&seen) == Some(VERSION),
+            seen.status.state == "ready" && listed_release(&seen).as_deref() == Some(VERSION),
             "the managers do not list it as ready with {VERSION}"
         );
         let is_reachable = own.control_available && seen.is_reachable_manager();
@@ -85,7 +85,7 @@ impl Node {
     }
 }
 
-fn listed_release(node: &swarm::Node) -> Option<&str> {
+fn listed_release(node: &swarm::Node) -> Option<String> {
     release(&node.description.engine.engine_version)
 }
 

@@ -68,7 +68,7 @@ async fn import(
     create_dir(&dir, 0o710)?;
     create_dir(&dir.join("work"), 0o755)?;
     create_dir(&dir.join("rootfs"), 0o755)?;
-    logs::to_pontoon(&dockers, &roots.log(&container.id))
+    logs::to_pontoon(&dockers, &roots.log(&container.id, &dockers))
 }
 
 pub async fn to_docker(
@@ -141,7 +141,7 @@ fn update(
 ) -> Result<()> {
     let dockers = roots.dockers_container(id)?;
     dockers_record::update(&dockers, record, names, is_up)?;
-    logs::to_docker(&roots.log(id), &dockers)
+    logs::to_docker(&roots.log(id, &dockers), &dockers)
 }
 
 /// Removes the records and logs of the containers whose files Docker has.

@@ -1,4 +1,4 @@
-//! Reads and writes the records of logs: Docker's `json-file` and `local`, and conmon's CRI format.
+//! Reads and writes the records of logs: `json-file`, which Pontoon writes for every driver, and Docker's `local`.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -8,8 +8,8 @@ use std::path::Path;
 use engine::StdStream;
 use flate2::read::MultiGzDecoder;
 use jiff::Timestamp;
+use monitor::record::{Encoder, Stream};
 use prost::Message as _;
-use serde::{Deserialize, Serialize};
 
 /// Both engines split longer lines into several records.
 const MAX_RECORD: u64 = 8 << 20;
@@ -19,7 +19,6 @@ pub enum Format {
     Json,
     /// Protobuf messages, each between two copies of its length.
     Local,
-    Cri,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,13 +27,6 @@ pub struct Line {
     pub is_stderr: bool,
     /// The text ends with a newline, unless the next record continues it.
     pub text: Vec<u8>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct JsonEntry {
-    log: String,
-    stream: String,
-    time: Timestamp,
 }
 
 #[derive(prost::Message)]
@@ -152,16 +144,6 @@ impl Format {
         let ended =
             |text: &[u8], is_complete: bool| [text, if is_complete { b"\n" } else { b"" }].concat();
         match self {
-            Self::Json => {
-                // A power cut leaves zeros in front of the next record.
-                let entry: JsonEntry =
-                    serde_json::from_slice(record.rsplit(|byte| *byte == 0).next()?).ok()?;
-                Some(Line {
-                    time: entry.time,
-                    is_stderr: entry.stream == "stderr",
-                    text: entry.log.into_bytes(),
-                })
-            }
             Self::Local => {
                 let message = record.get(4..record.len() - 4)?;
                 let entry = LocalEntry::decode(message).ok()?;
@@ -174,12 +156,13 @@ impl Format {
                     ),
                 })
             }
-            Self::Cri => {
+            Self::Json => {
+                // It also reads the records that earlier releases have written.
                 let line = engine::offline::parse_log_line(record.strip_suffix(b"\n")?)?;
                 Some(Line {
                     time: line.timestamp()?,
                     is_stderr: line.stream == StdStream::Stderr,
-                    text: ended(line.text, line.complete),
+                    text: ended(&line.text, line.complete),
                 })
             }
         }
@@ -191,12 +174,15 @@ impl Format {
         let text = line.text.trim_suffix(b"\n");
         match self {
             Self::Json => {
-                let entry = JsonEntry {
-                    log: String::from_utf8_lossy(&line.text).into_owned(),
-                    stream: stream.to_owned(),
-                    time: line.time,
+                let stream = if line.is_stderr {
+                    Stream::Stderr
+                } else {
+                    Stream::Stdout
                 };
-                writeln!(out, "{}", serde_json::to_string(&entry)?)
+                let time = line.time.as_duration().unsigned_abs();
+                let mut record = Vec::new();
+                Encoder::new(Vec::new()).encode(stream, &line.text, time, &mut record);
+                out.write_all(&record)
             }
             Self::Local => {
                 let entry = LocalEntry {
@@ -210,16 +196,6 @@ impl Format {
                     .map_err(io::Error::other)?
                     .to_be_bytes();
                 out.write_all(&[&length[..], &entry.encode_to_vec(), &length].concat())
-            }
-            Self::Cri => {
-                write!(
-                    out,
-                    "{} {stream} {} ",
-                    line.time,
-                    if is_partial { "P" } else { "F" }
-                )?;
-                out.write_all(text)?;
-                out.write_all(b"\n")
             }
         }
     }

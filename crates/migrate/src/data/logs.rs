@@ -1,4 +1,4 @@
-//! Converts a container's log for Pontoon, and appends the new lines to Docker's on the way back.
+//! Copies a container's log for Pontoon, and appends the new lines to Docker's on the way back.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -38,20 +38,23 @@ impl Write for Counter {
     }
 }
 
-/// An upper limit for the space that [`to_pontoon`] takes. A CRI line is shorter than its JSON, and
-/// less than twice as long as its protobuf message. Compressed files stay compressed.
+/// An upper limit for the space that [`to_pontoon`] takes.
 pub fn space_at_pontoon(container: &Container) -> Result<u64> {
     let mut bytes = 0;
     for path in container.logs()? {
-        let factor = if is_compressed(&path) || format_of(container) == Format::Local {
-            2
-        } else {
-            1
-        };
         // A running container may have rotated the file away.
-        bytes += path
-            .metadata()
-            .map_or(0, |file| file.len().max(file.blksize()) * factor);
+        let Ok(file) = path.metadata() else {
+            continue;
+        };
+        let mut size = Counter(0);
+        if format_of(container) == Format::Json {
+            size.0 = file.len();
+        } else if is_compressed(&path) {
+            size.0 = 2 * file.len();
+        } else {
+            disk::found(convert(&path, &mut size))?;
+        }
+        bytes += size.0.max(file.blksize());
     }
     Ok(bytes)
 }
@@ -62,41 +65,49 @@ pub fn space_at_docker(from: &Path, container: &Container) -> Result<u64> {
     Ok(counter.0)
 }
 
-/// Docker's current file becomes `to`, and the older ones get numbers.
+/// Docker's current file becomes `to`. The files of `json-file` keep every byte, so log shippers go on where they were.
 pub fn to_pontoon(container: &Container, to: &Path) -> Result<()> {
-    let format = format_of(container);
-    for (number, path) in (1..).zip(container.logs()?) {
-        let name = if container.current_log().as_ref() == Some(&path) {
-            to.to_owned()
-        } else {
-            let suffix = if is_compressed(&path) { ".gz" } else { "" };
-            to.with_extension(format!("log.{number}{suffix}"))
-        };
-        convert(format, &path, &name)
-            .with_context(|| format!("cannot convert {}", path.display()))?;
+    let mut paths = container.logs()?;
+    if let Some(current) = paths.pop_if(|last| container.current_log().as_ref() == Some(last)) {
+        copy(container, &current, to)?;
+    }
+    for (age, path) in (1..).zip(paths.iter().rev()) {
+        let suffix = if is_compressed(path) { ".gz" } else { "" };
+        copy(
+            container,
+            path,
+            &to.with_added_extension(format!("{age}{suffix}")),
+        )?;
     }
     Ok(())
 }
 
-fn convert(format: Format, from: &Path, to: &Path) -> io::Result<()> {
-    let file = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(to)?;
-    let copy = |out: &mut dyn Write| {
-        let mut out = BufWriter::new(out);
-        format.read(from, |line| Format::Cri.write(&line, &mut out))?;
-        out.flush()
+fn copy(container: &Container, from: &Path, to: &Path) -> Result<()> {
+    let write = || {
+        let mut file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o640)
+            .open(to)?;
+        if format_of(container) == Format::Json {
+            io::copy(&mut File::open(from)?, &mut file)?;
+        } else if is_compressed(from) {
+            let mut out = GzEncoder::new(&file, Compression::default());
+            convert(from, &mut out)?;
+            out.finish()?;
+        } else {
+            convert(from, &mut file)?;
+        }
+        file.sync_data()
     };
-    if is_compressed(from) {
-        let mut out = GzEncoder::new(&file, Compression::default());
-        copy(&mut out)?;
-        out.finish()?;
-    } else {
-        copy(&mut &file)?;
-    }
-    file.sync_data()
+    write().with_context(|| format!("cannot copy {}", from.display()))
+}
+
+/// Writes a file of the driver `local` as JSON.
+fn convert(from: &Path, out: impl Write) -> io::Result<()> {
+    let mut out = BufWriter::new(out);
+    Format::Local.read(from, |line| Format::Json.write(&line, &mut out))?;
+    out.flush()
 }
 
 /// Appends the lines that Docker lacks. After an interruption it goes on behind the last whole record.
@@ -142,7 +153,7 @@ fn write_new_lines(from: &Path, container: &Container, out: &mut impl Write) -> 
         }
     }
     for path in engine::offline::log_files(from)? {
-        let copied = Format::Cri.read(&path, |line| {
+        let copied = Format::Json.read(&path, |line| {
             if Some(line.time) == newest && known > 0 {
                 known -= 1;
             } else if Some(line.time) >= newest {
@@ -224,12 +235,12 @@ mod tests {
             let mut container = Container { dir: dir.path().into(), ..Container::default() };
             container.host_config.log_config.r#type = driver;
             let dockers = container.current_log().unwrap();
-            let pontoons = dir.path().join("container.log");
+            let pontoons = dir.path().join("output.json");
             let whole = encode(format_of(&container), &lines);
             std::fs::create_dir_all(dockers.parent().unwrap()).unwrap();
             std::fs::write(&dockers, &whole).unwrap();
             to_pontoon(&container, &pontoons).unwrap();
-            prop_assert_eq!(std::fs::read(&pontoons).unwrap(), encode(Format::Cri, &lines));
+            prop_assert_eq!(std::fs::read(&pontoons).unwrap(), encode(Format::Json, &lines));
 
             std::fs::write(&dockers, &whole[..cut.index(whole.len() + 1)]).unwrap();
             to_docker(&pontoons, &container).unwrap();

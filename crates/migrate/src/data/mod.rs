@@ -8,7 +8,7 @@
 //! | plugins | renamed, or copied to another disk | the same, with the new ones |
 //! | writable layers | renamed, or copied to another disk | the same |
 //! | containers' records | converted; Docker's are set aside | updated and put back |
-//! | logs | converted | new lines are appended |
+//! | logs | copied | new lines are appended |
 //!
 //! Each step sees by itself whether it is done, so either direction can follow an interruption.
 //! Pontoon's records stay until Docker has passed the comparison: only [`tidy`] removes them.
@@ -23,7 +23,8 @@ pub mod relocation;
 pub mod reserve;
 mod volumes;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+use engine::dockers_view;
 use engine::offline::{self, Store};
 
 pub use self::containers::hold;
@@ -51,6 +52,8 @@ pub async fn to_docker(roots: &Roots, journal: &Journal, current: &Move) -> Resu
     if current.origin == Side::Pontoon {
         staying.extend(current.left.iter().cloned());
     }
+    dockers_view::close(&roots.docker, &roots.pontoon)
+        .context("cannot unmount Pontoon's directories in Docker's root")?;
     volumes::to_docker(roots, &staying)?;
     plugins::hand_over(roots, Side::Docker, |id| {
         !staying.contains(&Kind::Plugin.key(id))

@@ -44,18 +44,10 @@ pub fn to_pontoon(roots: &Roots, moving: &Inventory) -> Result<()> {
             write_metadata(volume, &ours.join(name))?;
         }
     }
-    // The link is for scripts, and for containers that mount Docker's folder.
+    // The daemon shows its own volumes there.
     let path = roots.docker.join("volumes");
     if dockers == path && !roots.shares_volumes && is_same_mount(&path, &roots.docker) {
         rename(&path, &roots.aside().join("volumes"))?;
-    }
-    if !exists(&path) {
-        // A relative link also works in a container that mounts a parent of both roots.
-        let mut relative = ["../pontoon/volumes", "pontoon/volumes"]
-            .map(Path::new)
-            .into_iter();
-        let target = relative.find(|target| is_same_file(&roots.docker.join(target), &ours));
-        symlink(target.unwrap_or(&ours), &path)?;
     }
     Ok(())
 }
@@ -81,6 +73,7 @@ pub fn to_docker(roots: &Roots, staying: &BTreeSet<Key>) -> Result<()> {
     let dockers = roots.docker.join("volumes");
     let ours = roots.volumes();
     if roots.dockers_volumes() != dockers {
+        // Up to release 0.6.0, a link was in its place.
         remove_link(&dockers)?;
         rename(&roots.dockers_volumes(), &dockers)?;
     }

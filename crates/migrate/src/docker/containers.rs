@@ -169,7 +169,7 @@ pub fn container_folders(dir: &Path) -> Result<Vec<(String, PathBuf)>> {
     let mut folders = Vec::new();
     for (id, folder) in files::entries(dir)? {
         // The file is missing while a container is being removed.
-        if files::exists(&folder.join(Container::CONFIG))? {
+        if files::exists(&folder.join(Container::CONFIG))? && !engine::has_tool_files(&folder) {
             folders.push((id, folder));
         }
     }

@@ -9,7 +9,7 @@ use super::findings::Survey;
 use crate::convert::record;
 use crate::data::logs;
 use crate::docker;
-use crate::folders::{exists, is_empty, is_same_file, is_same_mount};
+use crate::folders::{exists, is_empty, is_same_mount};
 use crate::inventory::{Container, Kind};
 use crate::plan::Object;
 use crate::request::Slow;
@@ -75,26 +75,6 @@ fn check_one(survey: &mut Survey<'_>, container: &Container) -> Result<()> {
     }
     if !is_empty(&dockers.dir.join("checkpoints")) {
         bail!("has checkpoints, which Pontoon cannot restore: remove them");
-    }
-    for mount in container.mounts.values().filter(|mount| !mount.is_volume) {
-        let source = Path::new(&mount.source);
-        if is_same_file(source, &roots.docker) && !roots.shares_volumes && !roots.is_inside_docker()
-        {
-            survey.plan.then.push(format!(
-                "container {} finds no volumes below its mount of {}: if it backs them up, mount {} instead",
-                container.name,
-                mount.source,
-                roots.volumes().display()
-            ));
-        }
-        if source.starts_with(roots.docker.join("containers"))
-            || source.starts_with("/var/lib/docker/containers")
-        {
-            bail!(
-                "mounts {}, where Pontoon writes no logs: let it read them through the API's socket",
-                mount.source
-            );
-        }
     }
     let layer = survey.stores.writable_layer(&container.id);
     let layer = layer.context("has lost its writable layer: create it again")?;
@@ -171,8 +151,8 @@ fn check_one_return(survey: &mut Survey<'_>, container: &Container) -> Result<()
     let dockers = roots
         .dockers_container(id)
         .context("has lost its record under Docker")?;
-    let log =
-        logs::space_at_docker(&roots.log(id), &dockers).context("has a log that cannot be read")?;
+    let log = logs::space_at_docker(&roots.log(id, &dockers), &dockers)
+        .context("has a log that cannot be read")?;
     survey.space.add(&dockers.dir, log, 2);
     Ok(())
 }

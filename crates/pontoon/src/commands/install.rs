@@ -16,7 +16,7 @@ pub fn command() -> Command {
         .about("Install this program as a systemd service, or upgrade to it")
         .long_about(
             "Install this program as a systemd service, or upgrade to it.\n\n\
-             Puts the program, its units and its manual into /usr/local, with the runc of its archive. It gets conmon and an init program from apt or dnf, and starts \
+             Puts the program, its units and its manual into /usr/local, with the runc of its archive. It gets an init program from apt or dnf, and starts \
              the daemon, also on Docker's socket and as docker.service. A host without a docker command gets its distribution's. \
              Under sudo, the user joins the group docker, which gives root's rights. \
              Without that runc, it takes the distribution's, but refuses one with known escapes that no setting names. \
@@ -25,7 +25,7 @@ pub fn command() -> Command {
              A host in a running cluster upgrades only from the release before. Any other may skip releases, and then needs a reboot.",
         )
         .arg(flag("dry-run").help("Only show what would be done"))
-        .arg(flag("undo").help("End all containers and remove Pontoon. Its data, changed settings, runc and conmon stay"))
+        .arg(flag("undo").help("End all containers and remove Pontoon. Its data, changed settings and runc stay"))
         .arg(
             Arg::new("stage")
                 .long("stage")

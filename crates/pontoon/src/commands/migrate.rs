@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use migrate::{Dockerd, Plan, Request, Selector, Side, StoreKind};
@@ -169,10 +169,7 @@ fn request(matches: &ArgMatches) -> Result<Request> {
         }
         request.exec_root.clone_from(&settings.exec_root);
     }
-    let daemon = settings.and_then(|settings| {
-        engine::find_program("conmon").context("conmon is not installed")?;
-        Ok(engine_config(&settings))
-    });
+    let daemon = settings.map(|settings| engine_config(&settings));
     request.daemon = Some(daemon.map_err(|error| format!("{error:#}")));
     let dockerd = Given::of_dockerd(find_program("dockerd")?.as_deref());
     request.dropped_settings = dockerd.dropped();

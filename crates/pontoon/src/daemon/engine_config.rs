@@ -12,7 +12,6 @@ pub fn engine_config(settings: &Settings) -> engine::Config {
         prefers_crun: settings.prefers_crun,
         refuses_escapes: settings.refuses_escapes,
         crun_under_systemd: settings.crun_under_systemd,
-        conmon: engine::find_program("conmon").unwrap_or_else(|| "conmon".into()),
         api_sockets: Vec::new(),
         labels: settings.labels.clone(),
         device_specs: settings.device_specs.clone(),

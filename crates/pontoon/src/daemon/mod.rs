@@ -50,7 +50,7 @@ use self::network_setup::Setup;
 use self::reload::Reload;
 use self::signals::{Request, Signals};
 use crate::files::{PidFile, create_root};
-use crate::identity::{ENGINE_VERSION, KERNEL_MARK};
+use crate::identity::{ENGINE_VERSION, KERNEL_MARK, NODE_VERSION};
 use crate::instance_lock::{self, InstanceLock};
 use crate::logging::LogLevel;
 use crate::settings::Settings;
@@ -158,6 +158,14 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
         .concat(),
         ..engine_config(settings)
     };
+    let mut sockets = for_engine
+        .api_sockets
+        .iter()
+        .filter_map(|socket| engine::socket_path(socket));
+    let has_dockers_socket = sockets.any(|path| path == std::path::Path::new("/run/docker.sock"));
+    if let Err(error) = crate::data_root::show_as_dockers(data_root, has_dockers_socket) {
+        warn!("backup jobs and log shippers find nothing in Docker's data root: {error:#}");
+    }
     let plugin_host = engine::PluginHost::start(&for_engine, plugins.clone()).await;
     let plugin_host = plugin_host.context("cannot restore the plugins")?;
     let names = settings.authorization_plugins.clone();
@@ -335,7 +343,7 @@ fn cluster_config(
         default_advertise_addr: settings.swarm_advertise_addr.clone(),
         engine_labels,
         generic_resources: settings.generic_resources.clone(),
-        engine_version: ENGINE_VERSION.into(),
+        engine_version: NODE_VERSION.into(),
         engine_id: system.id.clone(),
         stand_in: stand_in.clone(),
         engine_api: manager_connections,

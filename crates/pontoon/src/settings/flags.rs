@@ -98,7 +98,7 @@ pub static FLAGS: &[Flag] = &[
     supported("bridge", Value, "Existing bridge to use instead of docker0, with its addresses; \"none\" for no default bridge").short('b'),
     supported("bridge-accept-fwmark", Value, "Accept packets to containers with this firewall mark: mark[/mask]"),
     supported("cdi-spec-dir", List, "Directory with specifications of devices (CDI) [default: /etc/cdi, /var/run/cdi]").key("cdi-spec-dirs"),
-    supported("cgroup-parent", Value, "Parent cgroup of all containers: a path, or a slice of systemd [default: pontoon.slice with systemd and cgroup v2, otherwise /pontoon]"),
+    supported("cgroup-parent", Value, "Parent cgroup of all containers: a path, or a slice of systemd [default: pontoon.slice with systemd and cgroup v2, otherwise /docker]"),
     supported("cluster-advertise", Value, "Where other hosts of the cluster store reach this one: address or interface, and a port"),
     supported("cluster-store", Value, "Share networks with other hosts by a key-value store: etcd://, consul:// or zk://HOST:PORT[,HOST:PORT][/PREFIX]"),
     supported("cluster-store-opt", List, "Option of the cluster store: key=value").key("cluster-store-opts"),

@@ -498,3 +498,17 @@ pub fn wait_for_listener(host: &Host, port: u16) {
             .status
     });
 }
+
+/// Returns a folder that `scripts/setup full` has filled, or reports the test as skipped.
+pub fn unpacked(name: &str) -> Option<std::path::PathBuf> {
+    if skip_on_docker("Docker does not run this program") {
+        return None;
+    }
+    let clients = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/clients");
+    let dir = clients.join(name);
+    if !dir.join(".versions").exists() {
+        lab::skip(&format!("{name} is missing: run scripts/setup full"));
+        return None;
+    }
+    Some(dir.canonicalize().unwrap())
+}

@@ -6,11 +6,12 @@ use lab::Host;
 
 use crate::common::background::Background;
 use crate::common::container::run;
+use crate::common::unpacked;
 use crate::common::{
     Shell as _, TestLab, binary, connect, eventually_eq, is_docker, skip_on_docker, start_daemon,
     wait_until,
 };
-use crate::host_programs::{start_with_programs, unpacked, write_script};
+use crate::host_programs::{start_with_programs, write_script};
 
 /// Starts a container that answers with its name on the ports 80 and 81.
 fn serve(host: &Host, name: &str, options: &str) {

@@ -1,4 +1,4 @@
-//! conmon, crun and buildah in the versions of other distributions, and the programs that BuildKit needs.
+//! crun and buildah in the versions of other distributions, and the programs that BuildKit needs.
 
 use std::path::{Path, PathBuf};
 
@@ -7,22 +7,8 @@ use lab::Host;
 use crate::common::background::Background;
 use crate::common::container::{inspect, run};
 use crate::common::{
-    Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_daemon, wait_until,
+    Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_daemon, unpacked, wait_until,
 };
-
-/// Returns a folder that `scripts/setup full` has filled, or reports the test as skipped.
-pub fn unpacked(name: &str) -> Option<PathBuf> {
-    if skip_on_docker("Docker does not run this program") {
-        return None;
-    }
-    let clients = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/clients");
-    let dir = clients.join(name);
-    if !dir.join(".versions").exists() {
-        lab::skip(&format!("{name} is missing: run scripts/setup full"));
-        return None;
-    }
-    Some(dir.canonicalize().unwrap())
-}
 
 /// Writes a shell script into the host's folder `bin`.
 pub fn write_script(host: &Host, name: &str, text: &str) -> PathBuf {
@@ -45,11 +31,13 @@ pub fn start_with_programs(host: &Host, dir: &Path) {
     host.import_busybox().unwrap();
 }
 
-fn check_conmon(name: &str, bin: &str) {
-    let Some(dir) = unpacked(name) else { return };
-    let lab = TestLab::without_daemons(&[1]);
+#[lab::test(full)]
+fn execs_end_with_their_exit_codes_or_say_why_they_cannot_start() {
+    if skip_on_docker("dockerd gives 126 for a missing program") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
     let [h1] = lab.hosts();
-    start_with_programs(&h1, &dir.join(bin));
     run(&h1, "web", "--health-cmd true --health-interval 1s");
     for (arguments, status, text) in [
         ("web echo hello", 0, "hello"),
@@ -73,16 +61,6 @@ fn check_conmon(name: &str, bin: &str) {
     assert_eq!(h1.ok("docker logs once"), "hello");
     assert_eq!(h1.sh("docker run --rm busybox bash").status, 127);
     lab.assert_clean();
-}
-
-#[lab::test(full)]
-fn conmon_2_0_25_gives_the_exit_codes_of_execs() {
-    check_conmon("conmon-2.0", "usr/bin");
-}
-
-#[lab::test(full)]
-fn conmon_2_2_says_why_an_exec_cannot_start() {
-    check_conmon("conmon-2.2", "bin");
 }
 
 fn check_buildah(name: &str, bin: &str) {
@@ -155,22 +133,17 @@ fn doctor_names_git_and_xz() {
 #[lab::test(full)]
 fn a_current_crun_is_chosen_and_confines_as_runc_does() {
     let Some(crun) = unpacked("crun") else { return };
-    // Debian 12's conmon gives each exec an OOM score of 0.
-    let Some(conmon) = unpacked("conmon-2.2") else {
-        return;
-    };
     let lab = TestLab::without_daemons(&[1]);
     let [h1] = lab.hosts();
     let dir = h1.dir().display().to_string();
     // The daemon sees only cgroup v2, and a disk with restrictions.
     let script = format!(
-        "PATH={}/usr/bin:{}/bin:$PATH exec unshare -m sh -ec '
+        "PATH={}/usr/bin:$PATH exec unshare -m sh -ec '
            umount -Rl /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup
            mkdir {dir}/share; mount -t tmpfs none {dir}/share
            mount -o remount,bind,ro,nosuid,nodev,noexec {dir}/share
            exec \"$0\" \"$@\"' {} \"$@\"",
         crun.display(),
-        conmon.display(),
         binary().display()
     );
     h1.spawn_pontoon(&write_script(&h1, "daemon", &script), &[])
@@ -238,7 +211,7 @@ fn a_current_crun_is_chosen_and_confines_as_runc_does() {
 
 #[lab::test(full)]
 fn a_client_attaches_while_the_runtime_starts_the_container() {
-    if skip_on_docker("Docker does not use conmon") {
+    if skip_on_docker("the wrapper is written for Pontoon's calls") {
         return;
     }
     let lab = TestLab::without_daemons(&[1]);

@@ -91,6 +91,29 @@ fn stock_cli_uses_the_api_over_mutual_tls() {
              DOCKER_TLS_VERIFY=1 DOCKER_CONTEXT=far {} policy ls",
             pontoon.display()
         ));
+        // Without a CA in the context, the host's CAs decide, unless the context skips the check.
+        let own = format!(
+            "host=tcp://{}:2376,cert={dir}/cert.pem,key={dir}/key.pem",
+            h1.addr
+        );
+        h2.ok(&format!(
+            "export DOCKER_CONFIG={dir}/cli; docker context create system --docker {own} &&
+             docker context create blind --docker {own},skip-tls-verify=true"
+        ));
+        for (settings, is_accepted) in [
+            ("DOCKER_CONTEXT=blind".to_owned(), true),
+            ("DOCKER_CONTEXT=system".to_owned(), false),
+            (
+                format!("DOCKER_CONTEXT=system SSL_CERT_FILE={dir}/ca.pem"),
+                true,
+            ),
+        ] {
+            let listed = h2.sh(&format!(
+                "unset DOCKER_HOST; DOCKER_CONFIG={dir}/cli {settings} {} policy ls",
+                pontoon.display()
+            ));
+            assert_eq!(listed.status == 0, is_accepted, "{settings}: {listed:?}");
+        }
     }
 
     for (client, refusal) in [

@@ -85,7 +85,7 @@ fn history(seed: u64) -> Vec<String> {
         made.retain(|other| *other != name);
         made.extend((verb != "remove").then_some(name));
         let delay = random.pick(&[30, 60, 100, 150, 250, 400, 700, 1500]);
-        let process = random.pick(&["pontoon", "conmon", "runc", "pontoon-dns"]);
+        let process = random.pick(&["pontoon", "pontmon", "runc", "pontoon-dns"]);
         let event = match random.below(14) {
             0 | 1 => "cut-after".to_owned(),
             2..=4 => format!("cut-during:{delay}"),

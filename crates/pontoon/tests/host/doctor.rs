@@ -101,7 +101,7 @@ fn faults_of_the_host() {
             "",
             "kernel warning /dev/net/tun is missing",
         ),
-        ("env PATH=/none", "", "programs problem conmon is missing"),
+        ("env PATH=/none", "", "programs problem runc is missing"),
         (
             "mount -t tmpfs none /sys/fs/cgroup;",
             "",
@@ -143,9 +143,9 @@ fn faults_of_the_host() {
         ),
         (&program("runc", "x", "644"), "", "Permission denied"),
         (
-            &program("conmon", "#!/bin/sh\necho no libglib >&2; exit 127", "755"),
+            &program("runc", "#!/bin/sh\necho no libseccomp >&2; exit 127", "755"),
             "",
-            "conmon --version: no libglib\n  install conmon again",
+            "runc --version: no libseccomp\n  install runc again",
         ),
         (
             &dockers(r#"{"userns-remap": "default"}"#),

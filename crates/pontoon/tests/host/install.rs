@@ -18,7 +18,7 @@ fn the_program_installs_upgrades_and_removes_itself() {
     assert!(
         machine
             .ok("/pontoon install --dry-run")
-            .contains("Would install the packages runc, conmon")
+            .contains("Would install the packages runc")
     );
     assert_eq!(machine.footprint(), before);
 
@@ -37,7 +37,10 @@ fn the_program_installs_upgrades_and_removes_itself() {
     let version = machine.ok("runuser -u nobody -- pontoon --version");
     assert!(version.starts_with(concat!("pontoon ", env!("CARGO_PKG_VERSION"), " (")));
     let served = h1.ok("docker version -f '{{.Server.Version}} ({{.Server.GitCommit}})'");
-    assert!(served.ends_with(&version.replacen(' ', ".", 1)), "{served}");
+    assert!(
+        served.ends_with(&version.replace('.', "-").replacen(' ', ".", 1)),
+        "{served}"
+    );
     h1.import_busybox().unwrap();
     h1.ok("docker network create app && docker volume create kept");
     run(&h1, "web", "--network app -p 8080:80");
@@ -100,7 +103,7 @@ fn the_program_installs_upgrades_and_removes_itself() {
         "/etc/default/pontoon"
     );
     eventually_eq(30, String::new(), || {
-        machine.sh("pgrep -l 'pontoon|conmon'").stdout
+        machine.sh("pgrep -l 'pontoon|pontmon'").stdout
     });
     assert_eq!(h1.ok("nft list tables"), "");
 

@@ -30,8 +30,14 @@ impl Machine {
     /// Makes the installed program report another release, whose version has the same length.
     pub fn pretend_release(&self, release: &str) {
         let own = env!("CARGO_PKG_VERSION").replace('.', "\\.");
+        let dashed = |version: &str| version.replace('.', "-");
+        let api = format!(
+            "s/+pontoon\\.{}/+pontoon.{}/g",
+            dashed(env!("CARGO_PKG_VERSION")),
+            dashed(release)
+        );
         self.ok(&format!(
-            "LC_ALL=C sed -i 's/+pontoon\\.{own}/+pontoon.{release}/g; s/{own} (/{release} (/g' /usr/local/bin/pontoon"
+            "LC_ALL=C sed -i '{api}; s/+pontoon\\.{own}/+pontoon.{release}/g; s/{own} (/{release} (/g' /usr/local/bin/pontoon"
         ));
         let version = self.ok("/usr/local/bin/pontoon --version");
         assert!(version.contains(release), "{version}");
@@ -99,7 +105,7 @@ impl Machine {
     /// Lists all that an installation adds.
     pub fn footprint(&self) -> String {
         let files = self.ok("find /usr/local /etc/systemd /etc/default /var/lib/pontoon /run/pontoon* /run/docker* | sort
-             dpkg-query -W runc conmon; getent group docker; pgrep -l 'pontoon|conmon'; true");
+             dpkg-query -W runc conmon; getent group docker; pgrep -l 'pontoon|pontmon'; true");
         files + &self.host.ok("ip -o link | cut -d: -f2; nft list tables")
     }
 

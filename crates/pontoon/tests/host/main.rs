@@ -5,6 +5,7 @@
 mod common;
 
 mod beside_docker;
+mod dockers_tools;
 mod doctor;
 mod firewall;
 mod fresh_servers;

@@ -294,7 +294,7 @@ fn nodes_leave_by_the_context_that_init_has_created() {
     node(format!("leave {}", h2.addr), 0);
     assert_eq!(h1.ok("docker service ls --format {{.Replicas}}"), "3/3");
     assert!(!h1.ok(NODES).contains("h2"));
-    m2.ok("! pgrep 'pontoon|conmon' && test ! -e /usr/local/bin/pontoon && test -d /var/lib/pontoon/volumes/data");
+    m2.ok("! pgrep 'pontoon|pontmon' && test ! -e /usr/local/bin/pontoon && test -d /var/lib/pontoon/volumes/data");
 
     h1.ok("docker node demote h3");
     eventually_eq(60, "1".to_owned(), || {
@@ -306,7 +306,7 @@ fn nodes_leave_by_the_context_that_init_has_created() {
     assert_eq!(h1.ok(NODES), "h1 Ready Active Leader");
     assert!(node(format!("leave {}", h1.addr), 1).contains("the swarm would end"));
     node(format!("leave --force {}", h1.addr), 0);
-    m1.ok("! pgrep 'pontoon|conmon' && test ! -e /usr/local/bin/pontoon");
+    m1.ok("! pgrep 'pontoon|pontmon' && test ! -e /usr/local/bin/pontoon");
 }
 
 #[lab::test(full, busy)]

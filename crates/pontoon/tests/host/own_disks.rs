@@ -91,7 +91,7 @@ fn the_daemon_and_containers_wait_for_their_disks_and_removal_leaves_them() {
         "/data\n/data/volumes"
     );
     eventually_eq(30, String::new(), || {
-        machine.sh("pgrep -l 'pontoon|conmon'").stdout
+        machine.sh("pgrep -l 'pontoon|pontmon'").stdout
     });
     lab.assert_clean();
 }

@@ -68,7 +68,7 @@ fn install_use_upgrade_and_remove() {
     assert_eq!(h1.ok("docker ps -q"), task);
     machine.ok("dpkg -r pontoon && ls /var/lib/pontoon/containers");
     eventually_eq(30, String::new(), || {
-        machine.sh("pgrep -lx 'pontoon|conmon|nc'").stdout
+        machine.sh("pgrep -lx 'pontoon|pontmon|nc'").stdout
     });
     assert_eq!(h1.ok("ip -o link | cut -d: -f2"), links);
     assert_eq!(h1.ok("nft list tables"), "");
@@ -130,7 +130,7 @@ fn the_rpm_installs_upgrades_and_leaves() {
 
     machine.ok("rpm -e pontoon-docker pontoon && ls /var/lib/pontoon/containers");
     eventually_eq(30, String::new(), || {
-        machine.sh("pgrep -l 'pontoon|conmon'").stdout
+        machine.sh("pgrep -l 'pontoon|pontmon'").stdout
     });
     assert_eq!(machine.ok("find /usr /etc -name '*pontoon*'"), "");
     assert_eq!(h1.ok("nft list tables"), "");

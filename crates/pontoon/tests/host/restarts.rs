@@ -43,8 +43,8 @@ fn a_mounted_api_socket_survives_and_requests_wait() {
 }
 
 #[lab::test(full)]
-fn sighup_ends_neither_conmon_nor_the_relay_and_containers_can_get_it() {
-    if skip_on_docker("conmon is Pontoon's") {
+fn sighup_ends_neither_the_monitor_nor_the_relay_and_containers_can_get_it() {
+    if skip_on_docker("the monitor is Pontoon's") {
         return;
     }
     let lab = TestLab::new(&[1]);
@@ -60,9 +60,9 @@ fn sighup_ends_neither_conmon_nor_the_relay_and_containers_can_get_it() {
         }
         assert_eq!(trial.status, 0, "{}", trial.stderr);
         run(&h1, runtime, &format!("--runtime {runtime} -p [::1]::80"));
-        let conmon = h1.ok(&format!("ps -o ppid= -p {}", pid(&h1, runtime)));
+        let monitor = h1.ok(&format!("ps -o ppid= -p {}", pid(&h1, runtime)));
         let relay = h1.ok(&format!("pgrep -P {} -f relay", h1.daemon_pid().unwrap()));
-        h1.ok(&format!("kill -HUP {conmon} {relay}"));
+        h1.ok(&format!("kill -HUP {monitor} {relay}"));
         let blocked = h1.ok(&format!(
             "docker exec {runtime} grep -h SigBlk /proc/1/status /proc/self/status"
         ));
@@ -70,7 +70,7 @@ fn sighup_ends_neither_conmon_nor_the_relay_and_containers_can_get_it() {
             blocked,
             "SigBlk:\t0000000000000000\nSigBlk:\t0000000000000000"
         );
-        h1.ok(&format!("kill -0 {conmon} {relay}"));
+        h1.ok(&format!("kill -0 {monitor} {relay}"));
         assert_eq!(inspect(&h1, runtime, "{{.State.Status}}"), "running");
     }
     lab.assert_clean();

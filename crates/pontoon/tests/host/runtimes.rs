@@ -1,4 +1,4 @@
-//! runc, crun and conmon on a host that systemd manages.
+//! runc, crun and the monitor on a host that systemd manages.
 
 use std::path::Path;
 
@@ -92,8 +92,8 @@ fn crun_confines_as_runc_does_also_after_an_update_and_a_reload() {
         assert_eq!(rights("crun"), rights("runc"));
     }
 
-    // Two daemons have started the three containers. The conmons of each share a scope, which ends with them and that daemon.
-    let scopes = || machine.ok("systemctl list-units --type scope | grep conmon | wc -l");
+    // Two daemons have started the three containers. The monitors of each share a scope, which ends with them and that daemon.
+    let scopes = || machine.ok("systemctl list-units --type scope | grep Monitors | wc -l");
     eventually_eq(20, "2".to_owned(), scopes);
     h1.ok("docker rm -f runc crun third");
     eventually_eq(20, "0".to_owned(), scopes);

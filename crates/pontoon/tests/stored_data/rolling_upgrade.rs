@@ -270,6 +270,55 @@ fn a_container_keeps_the_route_into_its_vpn() {
 
 #[test]
 #[ignore = "`make upgrade-test` runs it"]
+fn a_container_keeps_its_streams_and_its_log() {
+    let lab = TestLab::without_daemons(&[1]);
+    let [host] = lab.hosts();
+    install(&host, &last_release::program());
+    host.spawn_pontoon(&host.dir().join("pontoon"), &[])
+        .unwrap();
+    host.import_busybox().unwrap();
+    host.ok("docker run -di --name shell --stop-timeout 0 --log-opt max-size=20k --log-opt max-file=3 busybox sh
+             docker run -dit --name terminal busybox sh");
+    let count = |from: u32| {
+        let to = from + 499;
+        host.sh(&format!(
+            "echo seq {from} {to} | timeout 1 docker attach --sig-proxy=false shell"
+        ));
+        eventually_eq(20, to.to_string(), || host.ok("docker logs --tail 1 shell"));
+    };
+    let assert_ends_with = |last: u32| {
+        let log = host.ok("docker logs shell");
+        let first: u32 = log.lines().next().unwrap().parse().unwrap();
+        assert!(first > 1 && first < last - 500, "{first}");
+        assert!(log.lines().eq((first..=last).map(|n| n.to_string())));
+    };
+    count(1);
+    install(&host, &binary());
+    host.restart_daemon().unwrap();
+    (501..3000).step_by(500).for_each(count);
+    assert_ends_with(3000);
+    host.ok(&format!(
+        "curl -fs -X POST --unix-socket {} 'http://d/containers/terminal/resize?h=31&w=97'",
+        host.socket().display()
+    ));
+    eventually_eq(20, "31 97".to_owned(), || {
+        host.ok("docker exec terminal stty -F /dev/pts/0 size")
+    });
+    host.ok("docker kill terminal");
+    assert_eq!(host.ok("docker wait terminal"), "137");
+
+    host.ok("docker restart shell");
+    assert_ends_with(3000);
+    count(3001);
+    assert_ends_with(3500);
+    host.ok(
+        r#"grep -F '"log":"3500\n"' $(docker inspect -f {{.LogPath}} shell) && docker rm -f shell"#,
+    );
+    lab.assert_clean();
+}
+
+#[test]
+#[ignore = "`make upgrade-test` runs it"]
 fn databases_keep_their_nodes_whichever_release_leads() {
     let lab = TestLab::without_daemons(&[3]);
     let hosts = lab.hosts();

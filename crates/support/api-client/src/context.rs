@@ -4,9 +4,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
+use trust::Servers;
 
 /// A command stays with one daemon, whatever `docker context use` does meanwhile.
 pub(crate) static FOLLOWED: OnceLock<Context> = OnceLock::new();
@@ -14,8 +15,14 @@ pub(crate) static FOLLOWED: OnceLock<Context> = OnceLock::new();
 pub struct Context {
     pub name: String,
     pub host: String,
-    /// The folder with `ca.pem`, and perhaps `cert.pem` and `key.pem`.
-    pub(crate) certificates: Option<PathBuf>,
+    pub(crate) tls: Option<Tls>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Tls {
+    pub servers: Servers,
+    /// The folder that may have `cert.pem` and `key.pem`.
+    pub certificates: PathBuf,
 }
 
 pub(crate) fn variable(name: &str) -> Option<PathBuf> {
@@ -49,18 +56,27 @@ fn read(dir: &Path, named: &str) -> Result<Option<Context>> {
     let id = hex::encode(Sha256::digest(name));
     let meta = read_json(&dir.join(format!("contexts/meta/{id}/meta.json")))?;
     let endpoint = &meta["Endpoints"]["docker"];
-    ensure!(
-        endpoint["SkipTLSVerify"] != true,
-        "Docker's context {name:?} does not verify its daemon's certificate: create it with ca=FILE instead"
-    );
     let host = endpoint["Host"].as_str();
     let host =
         host.with_context(|| format!("Docker has no context {name:?}: see docker context ls"))?;
     let certificates = dir.join(format!("contexts/tls/{id}/docker"));
+    let ca = certificates.join("ca.pem");
+    let skips_verification = endpoint["SkipTLSVerify"] == true;
+    let servers = if skips_verification {
+        Servers::Any
+    } else if ca.exists() {
+        Servers::InFiles(vec![ca])
+    } else {
+        Servers::InFilesOrSystem(Vec::new())
+    };
+    let has_tls = skips_verification || certificates.exists();
     Ok(Some(Context {
         name: name.into(),
         host: host.into(),
-        certificates: certificates.exists().then_some(certificates),
+        tls: has_tls.then_some(Tls {
+            servers,
+            certificates,
+        }),
     }))
 }
 

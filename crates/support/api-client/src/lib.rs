@@ -180,8 +180,8 @@ pub async fn connect(host: &str) -> Result<Box<dyn Stream>> {
                 .await
                 .with_context(unreachable)?;
             tcp.set_nodelay(true)?;
-            if let Some(dir) = tls::certificates() {
-                return Ok(Box::new(tls::handshake(address, tcp, &dir).await?));
+            if let Some(settings) = tls::settings() {
+                return Ok(Box::new(tls::handshake(address, tcp, &settings).await?));
             }
             Box::new(tcp)
         }

@@ -1,6 +1,6 @@
 //! TLS to a daemon, with the docker CLI's variables and files.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
@@ -8,14 +8,19 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::context::{FOLLOWED, config_dir, variable};
+use crate::context::{FOLLOWED, Tls, config_dir, variable};
 
-/// Returns the folder with the certificates for the daemon, if it is to be reached by TLS.
-pub(crate) fn certificates() -> Option<PathBuf> {
+/// Returns how the daemon is reached by TLS, if it is.
+pub(crate) fn settings() -> Option<Tls> {
     if let Some(context) = FOLLOWED.get() {
-        return context.certificates.clone();
+        return context.tls.clone();
     }
-    variable("DOCKER_TLS_VERIFY").map(|_| certificate_dir())
+    variable("DOCKER_TLS_VERIFY")?;
+    let certificates = certificate_dir();
+    Some(Tls {
+        servers: trust::Servers::InFiles(vec![certificates.join("ca.pem")]),
+        certificates,
+    })
 }
 
 /// Returns Docker's directory for certificates.
@@ -26,13 +31,12 @@ pub fn certificate_dir() -> PathBuf {
 pub(crate) async fn handshake(
     address: &str,
     tcp: TcpStream,
-    dir: &Path,
+    tls: &Tls,
 ) -> Result<TlsStream<TcpStream>> {
-    let servers = trust::Servers::InFiles(vec![dir.join("ca.pem")]);
-    let certificate = dir.join("cert.pem");
-    let key = dir.join("key.pem");
+    let certificate = tls.certificates.join("cert.pem");
+    let key = tls.certificates.join("key.pem");
     let has_own = certificate.exists() || key.exists();
-    let config = trust::client(&servers, has_own.then_some((&certificate, &key)));
+    let config = trust::client(&tls.servers, has_own.then_some((&certificate, &key)));
     let connector = TlsConnector::from(Arc::new(config.map_err(anyhow::Error::msg)?));
     let (name, _) = host_port::split(address)?;
     let stream = connector.connect(name.to_owned().try_into()?, tcp).await;

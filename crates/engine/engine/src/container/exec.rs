@@ -1,4 +1,4 @@
-//! `docker exec`: more processes in a running container, each with its own conmon.
+//! `docker exec`: more processes in a running container, each with its own monitor.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine_types::container::ExecOptions;
 use engine_types::{Error, Result};
+use monitor::{Options, Stdin};
 use serde_json::{Value, json};
 
 use crate::container::launch;
@@ -15,10 +16,10 @@ use crate::container::validate::check_program;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
 use crate::files::directory::remove_dir;
-use crate::runtime::attach::{self, Connection};
+use crate::runtime::attach::{self, Listener};
 use crate::runtime::bundle::UNKNOWN_EXIT;
-use crate::runtime::conmon::{Conmon, Kind, Started};
 use crate::runtime::failure::Failure;
+use crate::runtime::monitor::{Launch, Started};
 use crate::spec::environment::{environment, merge_env};
 use crate::spec::security::no_new_privileges;
 use crate::spec::user::User;
@@ -87,35 +88,31 @@ impl Engine {
         let process = serde_json::to_vec(&process).doing("encode the process")?;
         std::fs::write(bundle.join("process.json"), process).doing("write the process")?;
         let runtime = container.with(|record| record.host_config.runtime.clone());
-        let attached = client.is_some();
         let is_runc = self.inner.runtimes.is_runc(&runtime).await;
-        let mut started = launch::exec(
-            &self.inner.runtimes,
-            &runtime,
-            &spec,
-            &Conmon {
-                id: &container.id,
-                unit: &exec.id,
-                name: &container.name(),
-                bundle: &bundle,
-                tty,
-                stdin: exec.options.attach_stdin,
-                keep_stdin: false,
-                log: None,
-                in_scope: false,
-                held: &[],
-                oom_score_adj: (!is_runc)
-                    .then(|| container.with(|record| record.host_config.oom_score_adj)),
-                kind: Kind::Exec { attached },
-            },
-        )
-        .await?;
+        let oom_score = container.with(|record| record.host_config.oom_score_adj);
+        let requests = Listener::bind(&bundle)?;
         if let Some(client) = client {
-            started.go().await?;
-            started.attachable().await?;
-            Connection::open(&bundle)?.serve(client);
-            started.go().await?;
+            attach::serve(&bundle, client)?;
         }
+        let launch = Launch {
+            id: &container.id,
+            options: Options {
+                bundle,
+                is_exec: true,
+                has_terminal: tty,
+                stdin: if exec.options.attach_stdin {
+                    Stdin::Once
+                } else {
+                    Stdin::None
+                },
+                oom_score: (!is_runc).then_some(oom_score),
+                ..Options::default()
+            },
+            in_scope: false,
+            held: &[],
+        };
+        let mut started =
+            launch::exec(&self.inner.runtimes, &runtime, &spec, &launch, requests).await?;
         let pid = started.pid().await.map_err(Failure::exec)?;
         exec.set_running(pid);
         let event = format!("exec_start: {}", exec.command());

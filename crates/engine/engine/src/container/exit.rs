@@ -12,7 +12,7 @@ use retry::Backoff;
 use crate::engine::Engine;
 use crate::error::blocking;
 use crate::model::record::Record;
-use crate::runtime::bundle::{End, conmon_of, read_end, was_oom_killed};
+use crate::runtime::bundle::{End, monitor_of, read_end, was_oom_killed};
 use crate::runtime::process::ended;
 use crate::runtime::{cgroup, signal};
 use crate::state::container::{Container, Process};
@@ -22,9 +22,9 @@ const FIRST_BACKOFF: u64 = 100;
 const LONGEST_BACKOFF: u64 = 60_000;
 /// After a run of this length, the next wait is the first one again.
 const LONG_RUN: Duration = Duration::from_secs(10);
-/// Time for conmon to report its container's exit.
-const CONMON_GRACE: Duration = Duration::from_secs(3);
-/// Time for a container to die after its conmon was killed.
+/// Time for the monitor to report its container's exit.
+const MONITOR_GRACE: Duration = Duration::from_secs(3);
+/// Time for a container to die after its monitor was killed.
 const KILL_GRACE: Duration = Duration::from_secs(10);
 /// Pauses after restarts that have failed. A disk, a network or a manager may be back soon.
 const FAILED_RESTART: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
@@ -61,7 +61,7 @@ impl Engine {
 
     /// Reports the first OOM kill of a run at once: the container may outlive the process that it hit. Never returns.
     async fn report_oom(&self, container: &Container, bundle: &Path, group: &str) {
-        // With cgroup v2, conmon 2.1 stops watching when the container first reaches its limit.
+        // With cgroup v2, a conmon 2.1 stops watching when the container first reaches its limit.
         let events = cgroup::memory_events(group);
         let is_hit = || match &events {
             Some(file) => cgroup::has_oom_kill(file),
@@ -87,7 +87,7 @@ impl Engine {
         std::future::pending().await
     }
 
-    /// Called when the container and its conmon have exited.
+    /// Called when the container and its monitor have exited.
     async fn handle_exit(&self, container: &Arc<Container>) {
         let Ok(lifecycle) = container.lock_lifecycle().await else {
             return;
@@ -232,7 +232,7 @@ pub(crate) fn record_exit(record: &mut Record, end: &End, restart: bool) {
     }
 }
 
-/// Without descriptors, conmon would seem to be dead and the exit code lost, and the container could not be torn down.
+/// Without descriptors, the monitor would seem to be dead and the exit code lost, and the container could not be torn down.
 async fn wait_for_descriptors() {
     let open = || (0..EXIT_DESCRIPTORS).map(|_| std::fs::File::open("/"));
     while std::io::Result::<Vec<_>>::from_iter(open()).is_err() {
@@ -240,46 +240,46 @@ async fn wait_for_descriptors() {
     }
 }
 
-/// Waits until the container has exited and conmon has written its exit code. `group` is the container's cgroup.
+/// Waits until the container has exited and the monitor has written its exit code. `group` is the container's cgroup.
 async fn wait_for_exit(bundle: &Path, process: &Process, group: String) {
     wait_for_descriptors().await;
-    if let Some(conmon) = conmon_of(bundle) {
+    if let Some(monitor) = monitor_of(bundle) {
         let late = async {
             let _ = ended(&process.handle).await;
-            tokio::time::sleep(CONMON_GRACE).await;
+            tokio::time::sleep(MONITOR_GRACE).await;
         };
         let exited = tokio::select! {
-            exited = ended(&conmon) => exited,
-            () = late => end_conmon(&conmon, group).await,
+            exited = ended(&monitor) => exited,
+            () = late => end_monitor(&monitor, group).await,
         };
         if let Err(error) = exited {
-            tracing::error!(%error, "failed to wait for conmon");
+            tracing::error!(%error, "failed to wait for the monitor");
         }
     }
-    if bundle.join("exit").exists() {
+    if bundle.join(monitor::file::EXIT).exists() {
         return;
     }
-    // conmon was killed. The container has lost its streams, and nobody would learn its exit code: end it.
+    // The monitor was killed. The container has lost its streams, and nobody would learn its exit code: end it.
     if let Err(error) = signal::send(&process.handle, signal::KILL) {
-        tracing::error!(%error, "failed to kill a container whose conmon has died");
+        tracing::error!(%error, "failed to kill a container whose monitor has died");
     }
     let _ = tokio::time::timeout(KILL_GRACE, ended(&process.handle)).await;
 }
 
-/// Ends a conmon that is still there after its container's exit. It may only wait for other processes of the container,
+/// Ends a monitor that is still there after its container's exit. It may only wait for other processes of the container,
 /// which have its output open: with `--pid=host`, the kernel does not end them.
-async fn end_conmon(conmon: &OwnedFd, group: String) -> Result<()> {
+async fn end_monitor(monitor: &OwnedFd, group: String) -> Result<()> {
     blocking(move || {
         cgroup::clear(&group);
         Ok(())
     })
     .await?;
-    if let Ok(exited) = tokio::time::timeout(CONMON_GRACE, ended(conmon)).await {
+    if let Ok(exited) = tokio::time::timeout(MONITOR_GRACE, ended(monitor)).await {
         return exited;
     }
-    tracing::warn!("killed a conmon that did not report its container's exit");
-    signal::send(conmon, signal::KILL)?;
-    ended(conmon).await
+    tracing::warn!("killed a monitor that did not report its container's exit");
+    signal::send(monitor, signal::KILL)?;
+    ended(monitor).await
 }
 
 pub(super) fn has_policy(record: &Record) -> bool {

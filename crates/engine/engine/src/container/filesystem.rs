@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use engine_types::{ErrorKind, Result};
 
+use crate::container::tool_files;
 use crate::container::user::resolve_user;
 use crate::engine::Inner;
 use crate::error::{Doing, blocking};
@@ -12,9 +13,11 @@ use crate::files::directory::{TempFolder, remove_dir, set_mode};
 use crate::files::mount_points::{mount_points, system_folders};
 use crate::files::overlay;
 use crate::files::root::Root;
+use crate::log::config::file_name;
+use crate::log::files::LogFiles;
 use crate::model::mount::ContainerMount;
 use crate::model::record::Record;
-use crate::runtime::{cgroup, exit_codes};
+use crate::runtime::cgroup;
 use crate::spec::mounts::{self, SHM_DIR};
 use crate::spec::user::User;
 use crate::state::container::Container;
@@ -30,8 +33,9 @@ impl Inner {
         }
         std::fs::create_dir_all(&bundle).doing("create the bundle")?;
         set_mode(&bundle, 0o700)?;
-        exit_codes::prepare(&self.config.exec_root, &bundle, id).doing("create the bundle")?;
         let data = self.data_dir(id);
+        tool_files::describe(&data, id, record)
+            .doing("describe the container for monitoring tools")?;
         self.mount_rootfs(id, record)?;
         overlay::check_writable(&self.rootfs(id)).doing("mount the root file system")?;
         if record.host_config.ipc_mode == "shareable" {
@@ -164,8 +168,10 @@ impl Inner {
         .doing("mount shared memory")
     }
 
-    pub fn log_path(&self, id: &str) -> std::path::PathBuf {
-        self.data_dir(id).join("container.log")
+    pub fn log_files(&self, container: &Container) -> LogFiles {
+        let name =
+            container.with(|record| file_name(&container.id, &record.host_config.log_config));
+        LogFiles::new(self.data_dir(&container.id).join(name))
     }
 
     /// Removes everything that a container has only while it runs. Goes on when a step fails.
@@ -173,7 +179,7 @@ impl Inner {
         let id = &container.id;
         let runtime = container.with(|record| record.host_config.runtime.clone());
         // A PID namespace ends with its first process. With force, runc 1.4 would wait 100 ms all the same.
-        let is_empty = self.bundle(id).join("exit").exists()
+        let is_empty = self.bundle(id).join(monitor::file::EXIT).exists()
             && container.with(|record| record.host_config.pid_mode.is_empty());
         let files = async {
             // First the runtime, which kills the processes that use the mounts.
@@ -189,11 +195,9 @@ impl Inner {
                 self.data_dir(id).join(SHM_DIR),
                 self.bundle(id),
             );
-            let spare = exit_codes::spare(&self.config.exec_root, id);
             let unmounted = blocking(move || {
                 overlay::unmount(&rootfs).doing("unmount the root file system")?;
                 overlay::unmount(&shm).doing("unmount shared memory")?;
-                remove_dir(&spare);
                 remove_dir(&bundle);
                 Ok(())
             });

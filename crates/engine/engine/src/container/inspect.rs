@@ -39,7 +39,7 @@ impl Engine {
             }
             false => None,
         };
-        let log_path = inner.log_path(&container.id);
+        let log_path = inner.log_files(&container).current();
         let show_log = started && record.host_config.log_config.r#type == "json-file";
         let layers = inner.lower_layers(&container.id, &record);
         let layers: Vec<_> = layers.iter().map(|dir| dir.to_string_lossy()).collect();

@@ -5,42 +5,45 @@ use libc::sock_filter;
 use serde_json::Value;
 
 use crate::error::Doing;
-use crate::runtime::conmon::{Conmon, Started};
+use crate::runtime::attach::Listener;
+use crate::runtime::monitor::{Launch, Started};
 use crate::runtime::oci::Runtimes;
 use crate::runtime::outer_filter::under;
 use crate::spec::split_filter;
 
-/// Writes the configuration into the bundle, and starts conmon.
+/// Writes the configuration into the bundle, and starts the monitor.
 pub(super) async fn container(
     runtimes: &Runtimes,
     runtime: &str,
     spec: &Value,
-    conmon: &Conmon<'_>,
+    launch: &Launch<'_>,
 ) -> Result<Started> {
+    let requests = Listener::bind(&launch.options.bundle)?;
     let start = |spec: &Value| {
-        let path = conmon.bundle.join("config.json");
+        let path = launch.options.bundle.join("config.json");
         std::fs::write(path, spec.to_string()).doing("write the runtime's configuration")?;
-        runtimes.conmon(runtime, conmon)
+        runtimes.monitor(runtime, launch, &requests)
     };
     if let Some((split, outer)) = split(runtimes, runtime, spec).await {
         match under(&outer, || start(&split)) {
             Ok(started) => return started,
             Err(error) => {
-                tracing::info!(container = conmon.id, %error, "cannot load a seccomp filter: runc compiles the whole profile");
+                tracing::info!(container = launch.id, %error, "cannot load a seccomp filter: runc compiles the whole profile");
             }
         }
     }
     start(spec)
 }
 
-/// Starts conmon for an exec in the container that was started with `spec`.
+/// Starts the monitor for an exec in the container that was started with `spec`.
 pub(super) async fn exec(
     runtimes: &Runtimes,
     runtime: &str,
     spec: &Value,
-    conmon: &Conmon<'_>,
+    launch: &Launch<'_>,
+    requests: Listener,
 ) -> Result<Started> {
-    let start = || runtimes.conmon(runtime, conmon);
+    let start = || runtimes.monitor(runtime, launch, &requests);
     if let Some(outer) = split_filter::outer(spec) {
         // runc knows only the inner filter, so there is no way back to the whole profile.
         return under(&outer, start).doing("load the container's seccomp filter")?;

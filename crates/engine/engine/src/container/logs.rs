@@ -1,26 +1,26 @@
 //! A container's log: written, rotated, and read by `docker logs` and `docker attach`.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use engine_types::container::LogConfig;
 use engine_types::{Error, ErrorKind, Result};
-use tokio::sync::mpsc;
+use monitor::log_files::Limits;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::engine::Engine;
-use crate::error::Doing;
-use crate::log::config::{self, limits, unknown_driver};
+use crate::error::{Doing, blocking};
+use crate::log::config::{self, retention, unknown_driver};
 use crate::log::details::Details;
-use crate::log::files::LogFiles;
 use crate::log::forward::forwarder::{Forwarder, Receiver};
 use crate::log::forward::journald::check_host as check_journald;
 use crate::log::reader::{LogOptions, LogReader};
-use crate::log::rotation;
+use crate::log::upkeep;
 use crate::model::log_drivers::is_log_plugin;
 use crate::model::log_options::Options;
 use crate::model::record::Record;
-use crate::runtime::attach::Connection;
-use crate::runtime::conmon::Log;
+use crate::runtime::{attach, conmon};
 use crate::state::container::Container;
 use crate::streams::{Attached, Client, StdStream};
 
@@ -37,7 +37,7 @@ impl Engine {
                 "configured logging driver does not support reading",
             ));
         }
-        self.follow_log(&container, options, false).await
+        self.follow_log(&container, options).await
     }
 
     /// Names the containers whose logs have no limit only because Docker or an older release has created them.
@@ -90,13 +90,12 @@ impl Engine {
         &self,
         container: &Arc<Container>,
         options: LogOptions,
-        next_run: bool,
     ) -> Result<Attached> {
         let tty = container.with(|record| record.config.tty);
         let (output, receive) = mpsc::channel(64);
-        let path = self.inner.log_path(&container.id);
+        let files = self.inner.log_files(container);
         // Watch before reading, so that no change in between is missed.
-        let changes = match (options.follow, path.parent()) {
+        let changes = match (options.follow, files.path().parent()) {
             (true, Some(folder)) => Some(self.inner.logs.watch(folder).await?),
             _ => None,
         };
@@ -106,7 +105,7 @@ impl Engine {
             let log = Options::new(&record.host_config.log_config);
             details = Details::new(&container.id, &record, log, "")?.text() + " ";
         }
-        let reader = LogReader::new(LogFiles::new(path), options, details, changes, next_run);
+        let reader = LogReader::new(files, options, details, changes);
         let phase = container.phase.subscribe();
         let container = container.clone();
         boxed::spawn(async move {
@@ -124,39 +123,54 @@ impl Engine {
         })
     }
 
-    /// Looks after the log of a container that has just started: keeps it within its limits, and sends it to the log
+    /// Looks after the log of a container that has just started: compresses its older files, and sends it to the log
     /// driver's receiver.
     pub(crate) async fn tend_log(&self, container: &Arc<Container>) {
-        self.rotate_log(container);
+        self.keep_log_small(container);
         if let Err(error) = self.forward_log(container).await {
             tracing::error!(id = container.id, %error, "failed to send the container's log");
         }
     }
 
-    fn rotate_log(&self, container: &Arc<Container>) {
+    fn keep_log_small(&self, container: &Arc<Container>) {
         let log = container.with(Record::log_config);
-        let Some(limits) = limits(&log).ok().flatten().filter(|_| log.r#type != "none") else {
+        let Some(kept) = retention(&log)
+            .ok()
+            .flatten()
+            .filter(|_| log.r#type != "none")
+        else {
             return;
         };
-        let (inner, container) = (self.inner.clone(), container.clone());
+        let bundle = self.inner.bundle(&container.id);
+        let has_conmon = conmon::is_in(&bundle);
+        if !kept.compress && !has_conmon {
+            return;
+        }
+        let inner = self.inner.clone();
+        let files = inner.log_files(container);
+        let id = container.id.clone();
         let mut phase = container.phase.subscribe();
+        let exits = phase.borrow_and_update().exits;
         boxed::spawn(async move {
-            let exits = phase.borrow_and_update().exits;
-            let files = LogFiles::new(inner.log_path(&container.id));
-            let bundle = inner.bundle(&container.id);
-            let folder = inner.data_dir(&container.id);
-            let rotate = async move {
-                let changes = inner.logs.watch(&folder).await?;
-                // The engine's databases stay open for as long as it has a handle.
-                drop(inner);
-                rotation::rotate(files, limits, &bundle, changes).await;
-                Ok::<_, Error>(())
-            };
-            tokio::select! {
-                Err(error) = rotate => {
-                    tracing::warn!(id = container.id, %error, "failed to rotate the container's log");
+            let changes = match inner.logs.watch(&inner.data_dir(&id)).await {
+                Ok(changes) => changes,
+                Err(error) => {
+                    return tracing::warn!(id, %error, "failed to look after the container's log");
                 }
+            };
+            // The engine's databases stay open for as long as it has a handle.
+            drop(inner);
+            tokio::select! {
+                () = upkeep::compress(files.clone(), changes.clone()), if kept.compress => {}
+                () = upkeep::rotate(files.clone(), changes, kept, bundle), if has_conmon => {}
                 _ = phase.wait_for(|phase| phase.exits != exits) => {}
+            }
+            // A short run may have filled a file since the last look.
+            if kept.compress
+                && let Err(error) =
+                    blocking(move || files.compress_old().doing("compress the log")).await
+            {
+                tracing::debug!(id, %error, "the container's last files stay as they are");
             }
         });
     }
@@ -187,7 +201,7 @@ impl Engine {
             }
             None => Receiver::Plugin(inner.plugin_logs.add(container, &inner.data_dir(&id))),
         };
-        let files = LogFiles::new(inner.log_path(&id));
+        let files = inner.log_files(container);
         let forwarder = Forwarder::new(id.clone(), receiver, files).await;
         container.forwards_log.store(true, Ordering::Relaxed);
         let phase = container.phase.subscribe();
@@ -234,18 +248,16 @@ impl Engine {
         let options = LogOptions {
             stdout,
             stderr,
-            follow: stream,
             ..LogOptions::default()
         };
         let mut attached = if logs && self.has_readable_log(&container).await? {
-            // The log has past and future output without gap or overlap. The socket is needed for input only.
-            let mut attached = self.follow_log(&container, options, true).await?;
-            if stdin {
-                attached.stdin = self.connect(&container, true, false, false)?.stdin;
+            if stream {
+                self.connect_after_log(&container, stdin, options)?
+            } else {
+                self.follow_log(&container, options).await?
             }
-            attached
         } else if stream {
-            self.connect(&container, stdin, stdout, stderr)?
+            self.connect(&container, stdin, (stdout, stderr), None)?
         } else {
             Attached {
                 tty: false,
@@ -258,24 +270,65 @@ impl Engine {
         Ok(attached)
     }
 
+    /// Sends the log and then the live output, without gap or overlap. The log alone would hold a prompt back until its line ends.
+    fn connect_after_log(
+        &self,
+        container: &Arc<Container>,
+        stdin: bool,
+        mut options: LogOptions,
+    ) -> Result<Attached> {
+        let now = jiff::Timestamp::now();
+        let (tell, end_of_log) = oneshot::channel();
+        let mut attached = self.connect(
+            container,
+            stdin,
+            (options.stdout, options.stderr),
+            Some(tell),
+        )?;
+        let (client, output) = mpsc::channel(1);
+        let live = std::mem::replace(&mut attached.output, output);
+        let engine = self.clone();
+        let container = container.clone();
+        boxed::spawn(async move {
+            let copy = async {
+                let end = end_of_log.await.unwrap_or(now);
+                options.until = Some((end.as_second(), end.subsec_nanosecond()));
+                let past = engine.follow_log(&container, options).await;
+                drop(engine);
+                for mut part in past.map(|past| past.output).into_iter().chain([live]) {
+                    while let Some(piece) = part.recv().await {
+                        // The other branch ends the task when the client has gone.
+                        let _ = client.send(piece).await;
+                    }
+                }
+            };
+            tokio::select! {
+                () = copy => {}
+                () = client.closed() => {}
+            }
+        });
+        Ok(attached)
+    }
+
     /// Attaches to the running container or, if it is not running, to its next run.
     fn connect(
         &self,
         container: &Arc<Container>,
         stdin: bool,
-        stdout: bool,
-        stderr: bool,
+        (stdout, stderr): (bool, bool),
+        end_of_log: Option<oneshot::Sender<jiff::Timestamp>>,
     ) -> Result<Attached> {
         let config = container.with(|record| record.config.clone());
-        // With `StdinOnce`, conmon closes the container's stdin when any client disconnects. A client without stdin must not
+        // With `StdinOnce`, a conmon closes the container's stdin when any client disconnects. A client without stdin must not
         // cause that, so its connection stays open.
         let linger = config.open_stdin && config.stdin_once && !stdin;
-        let (attached, client) = Client::new(config.tty, stdin, stdout, stderr, linger);
+        let (attached, mut client) = Client::new(config.tty, stdin, stdout, stderr, linger);
         let mut waiting = container.waiting_clients.lock();
         if let Some(process) = container.process() {
             drop(waiting);
             process.keep_open(client.output.clone());
-            Connection::open(&self.inner.bundle(&container.id))?.serve(client);
+            client.end_of_log = end_of_log;
+            attach::serve(&self.inner.bundle(&container.id), client)?;
         } else {
             waiting.retain(|other| !other.output.is_closed());
             waiting.push(client);
@@ -283,21 +336,23 @@ impl Engine {
         Ok(attached)
     }
 
-    /// Creates the log, and tells conmon how to write it. `None` for the log driver `none`.
-    pub(crate) async fn prepare_log(&self, container: &Arc<Container>) -> Result<Option<Log>> {
+    /// Creates the log, and tells the monitor where to write it, and how much of it to keep.
+    pub(crate) async fn prepare_log(
+        &self,
+        container: &Arc<Container>,
+    ) -> Result<(Option<PathBuf>, Option<Limits>)> {
         let record = container.record();
         let log = &record.host_config.log_config;
         if log.r#type == "none" {
-            return Ok(None);
+            return Ok((None, None));
         }
         let failed = |error: Error| error.context("failed to initialize logging driver");
         if log.r#type == "journald" {
             check_journald().map_err(failed)?;
         }
-        let path = self.inner.log_path(&container.id);
-        LogFiles::new(path.clone())
-            .prepare()
-            .doing("create the log")?;
+        let files = self.inner.log_files(container);
+        let path = files.path().to_owned();
+        blocking(move || files.prepare().doing("create the log")).await?;
         if is_log_plugin(&log.r#type) {
             self.forward_log(container).await.map_err(failed)?;
             let begun = self.inner.plugin_logs.begin_run(&container.id).await;
@@ -305,9 +360,19 @@ impl Engine {
             begun.map_err(|error| failed(Error::system(error.message)))?;
         } else {
             // The tag may be a template that cannot be executed.
-            Details::new(&container.id, &record, Options::new(log), "").map_err(failed)?;
+            let details =
+                Details::new(&container.id, &record, Options::new(log), "").map_err(failed)?;
+            if log.r#type == "json-file"
+                && let Some(attributes) = details.json().map_err(failed)?
+            {
+                let file = self
+                    .inner
+                    .bundle(&container.id)
+                    .join(monitor::file::LOG_ATTRIBUTES);
+                std::fs::write(file, attributes).doing("write the log's attributes")?;
+            }
         }
-        let max_size = limits(&record.log_config())?.map(|limits| limits.unattended_size());
-        Ok(Some(Log { path, max_size }))
+        let kept = retention(&record.log_config())?;
+        Ok((Some(path), kept.map(|kept| kept.limits)))
     }
 }

@@ -19,6 +19,7 @@ pub(crate) mod remove;
 pub(crate) mod start;
 pub(crate) mod stats;
 pub(crate) mod status;
+pub(crate) mod tool_files;
 pub(crate) mod top;
 pub(crate) mod update;
 mod user;

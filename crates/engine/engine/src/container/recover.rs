@@ -10,21 +10,22 @@ use cnm::ConnectRequest;
 use engine_types::Result;
 use engine_types::container::HostConfig;
 use engine_types::reference::is_exact;
+use monitor::file;
 use parking_lot::Mutex;
 
 use super::remove::{is_disposable, remove_folder};
 use super::start::record_start;
 use crate::container::exit::{has_policy, record_exit};
-use crate::container::health;
+use crate::container::{health, tool_files};
 use crate::engine::{Engine, Inner};
 use crate::error::blocking;
 use crate::files::directory::{ids_in, remove_dir};
 use crate::files::overlay;
 use crate::model::record::Record;
 use crate::network::reference::refers_to;
-use crate::runtime::bundle::{conmon_of, read_end};
+use crate::runtime::bundle::{monitor_of, read_end};
 use crate::runtime::process::{ended, pidfd, read_pid};
-use crate::runtime::{cgroup, exit_codes, signal};
+use crate::runtime::{cgroup, signal};
 use crate::spec::mounts::SHM_DIR;
 use crate::spec::security::may_change_network;
 use crate::state::container::{Container, Process};
@@ -98,6 +99,12 @@ impl Engine {
                 self.set_ready(container, health.status == "healthy").await;
             }
             self.announce_names(container).await;
+            // An earlier release may have started it.
+            if let Err(error) =
+                tool_files::describe_layer(&inner.data_dir(&container.id), &container.id)
+            {
+                tracing::warn!(id = container.id, %error, "monitoring tools may miss this container");
+            }
             self.tend_log(container).await;
             self.watch_exit(container);
             health::spawn(self, container);
@@ -220,17 +227,17 @@ impl Engine {
         }
     }
 
-    /// Returns the container's process if it was started and is alive, like its conmon. Otherwise kills a conmon that is left.
+    /// Returns the container's process if it was started and is alive, like its monitor. Otherwise kills a monitor that is left.
     async fn running_process(
         &self,
         container: &Container,
         bundle: &Path,
         was_running: bool,
     ) -> Option<Process> {
-        let conmon = conmon_of(bundle)?;
-        let pid = read_pid(&bundle.join("pid"));
+        let monitor = monitor_of(bundle)?;
+        let pid = read_pid(&bundle.join(file::PID));
         if let Some(pid) = pid
-            && !bundle.join("exit").exists()
+            && !bundle.join(file::EXIT).exists()
             && let Ok(handle) = pidfd(pid)
             && (was_running || self.is_started(container, pid).await)
         {
@@ -240,13 +247,13 @@ impl Engine {
                 outputs: Mutex::default(),
             });
         }
-        // The container is exiting: give conmon time to write the exit code.
-        if was_running && !bundle.join("exit").exists() {
+        // The container is exiting: give the monitor time to write the exit code.
+        if was_running && !bundle.join(file::EXIT).exists() {
             let patience = Duration::from_secs(2);
-            let _ = tokio::time::timeout(patience, ended(&conmon)).await;
+            let _ = tokio::time::timeout(patience, ended(&monitor)).await;
         }
-        if let Err(error) = signal::send(&conmon, signal::KILL) {
-            tracing::warn!(%error, "failed to kill conmon of a container that is not running");
+        if let Err(error) = signal::send(&monitor, signal::KILL) {
+            tracing::warn!(%error, "failed to kill the monitor of a container that is not running");
         }
         None
     }
@@ -274,8 +281,8 @@ impl Engine {
         for id in unknown(&inner.config.exec_root.join("containers")) {
             tracing::info!(id, "removing remains of an unknown container");
             let bundle = inner.bundle(&id);
-            if let Some(conmon) = conmon_of(&bundle) {
-                let _ = signal::send(&conmon, signal::KILL);
+            if let Some(monitor) = monitor_of(&bundle) {
+                let _ = signal::send(&monitor, signal::KILL);
             }
             // crun reports success for another runtime's container too, and leaves its processes.
             let is_of_crun = inner.runtimes.was_created_by_crun(&id);
@@ -290,7 +297,6 @@ impl Engine {
                 }
             }
             inner.remove_leftovers(&id, &Default::default()).await;
-            remove_dir(&exit_codes::spare(&inner.config.exec_root, &id));
             remove_dir(&bundle);
         }
         for id in unknown(&inner.config.data_root.join("containers")) {

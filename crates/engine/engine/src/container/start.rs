@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   mount root file system ─┐
-//!                           ├─► config.json ─► conmon: runc create ─► publish names ─► attach waiting clients ─► runc start
+//!                           ├─► config.json ─► monitor: runc create ─► publish names ─► attach waiting clients ─► runc start
 //!   create sandbox ─────────┘
 //! ```
 
@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use engine_types::{Error, Result, Time};
+use monitor::{Options, Stdin};
 use parking_lot::Mutex;
 
 use crate::container::exit::has_policy;
@@ -20,17 +21,17 @@ use crate::error::{Doing, blocking};
 use crate::metrics::Action;
 use crate::model::mount::{ContainerMount, Submounts};
 use crate::model::record::Record;
-use crate::runtime::attach::Connection;
-use crate::runtime::conmon::{Conmon, Kind};
 use crate::runtime::failure::Failure;
+use crate::runtime::monitor::Launch;
 use crate::runtime::process::pidfd;
 use crate::runtime::programs::init_program;
-use crate::runtime::{api_socket, apparmor, cgroup, device_filter, systemd};
+use crate::runtime::{api_socket, apparmor, attach, cgroup, device_filter, systemd};
 use crate::spec::facts::{Facts, Joined};
 use crate::spec::generate::generate;
 use crate::spec::mounts::keep_source_flags;
 use crate::spec::{cdi, devices};
 use crate::state::container::{Container, Process};
+use crate::volume::dockers_paths::leave_view;
 use crate::volume::mount_points::create_bind_sources;
 use crate::volume::propagation::check_propagation;
 
@@ -130,6 +131,7 @@ impl Engine {
         inner.volumes.announce("mount", &container.id, &mounts);
         container.change(|record| record.mounts.clone_from(&mounts));
         record.mounts = mounts;
+        leave_view(&mut record.mounts);
         // Needed until the container has its own mounts.
         let _sources = inner.open_sources(&container.id, &mut record.mounts)?;
         let host = &record.host_config;
@@ -180,29 +182,32 @@ impl Engine {
         let bundle = inner.bundle(&container.id);
 
         // Before the lock, because a plugin may take its time.
-        let log = self.prepare_log(container).await?;
+        let (log, limits) = self.prepare_log(container).await?;
         let _cgroups = inner.runtimes.cgroups.read().await;
         let binds = record.mounts.iter().filter(|m| m.point.r#type == "bind");
         let sources = binds.map(|m| m.point.source.as_str());
         let held = api_socket::hand_over(&inner.config.api_sockets, sources, &bundle)?;
-        let stdin_once = record.config.stdin_once;
-        let conmon = Conmon {
+        let stdin = match (record.config.open_stdin, record.config.stdin_once) {
+            (false, _) => Stdin::None,
+            (true, true) => Stdin::Once,
+            (true, false) => Stdin::Kept,
+        };
+        let launch = Launch {
             id: &container.id,
-            unit: &container.id,
-            name: &record.name,
-            bundle: &bundle,
-            tty: record.config.tty,
-            stdin: record.config.open_stdin,
-            keep_stdin: record.config.open_stdin && !stdin_once,
-            log,
-            kind: Kind::Container,
-            oom_score_adj: None,
+            options: Options {
+                bundle: bundle.clone(),
+                has_terminal: record.config.tty,
+                stdin,
+                log,
+                limits,
+                ..Options::default()
+            },
             in_scope,
             held: &held,
         };
-        let mut conmon =
-            launch::container(&inner.runtimes, &host.runtime, &config, &conmon).await?;
-        let pid = match conmon.pid().await {
+        let mut monitor =
+            launch::container(&inner.runtimes, &host.runtime, &config, &launch).await?;
+        let pid = match monitor.pid().await {
             Ok(pid) => pid,
             Err(error) => {
                 // A runtime that was killed before it saved its state cannot delete its processes.
@@ -241,7 +246,7 @@ impl Engine {
         let clients = std::mem::take(&mut *container.waiting_clients.lock());
         for client in clients {
             process.keep_open(client.output.clone());
-            Connection::open(&self.inner.bundle(&container.id))?.serve(client);
+            attach::serve(&self.inner.bundle(&container.id), client)?;
         }
         Ok(())
     }

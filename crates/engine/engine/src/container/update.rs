@@ -3,6 +3,7 @@
 use engine_types::container::{ContainerUpdate, Resources};
 use engine_types::{Error, Result};
 
+use crate::container::tool_files;
 use crate::container::validate::check_restart;
 use crate::engine::Engine;
 use crate::error::Doing;
@@ -42,6 +43,10 @@ impl Engine {
         container.change(|record| name.clone_into(&mut record.name));
         self.inner.containers.release(&old, &container.id);
         self.inner.save(&container)?.await?;
+        let folder = self.inner.data_dir(&container.id);
+        if let Err(error) = tool_files::describe(&folder, &container.id, &container.record()) {
+            tracing::warn!(id = container.id, %error, "monitoring tools keep the container's former name");
+        }
         self.inner
             .event(&container, "rename", &[("oldName", format!("/{old}"))]);
         Ok(())

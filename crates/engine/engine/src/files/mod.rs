@@ -2,6 +2,7 @@
 
 pub(crate) mod diff;
 pub(crate) mod directory;
+pub mod dockers_view;
 pub(crate) mod hard_links;
 pub(crate) mod mount_points;
 pub(crate) mod mount_tree;

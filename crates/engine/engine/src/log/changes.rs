@@ -14,6 +14,8 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::{OnceCell, watch};
 
 use crate::error::Doing;
+use crate::log::files::{JSON_FILE, OTHER_FILE};
+use crate::log::conmon;
 
 /// Pause between two reports, so that a container that writes all the time does not keep the daemon busy.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -66,7 +68,8 @@ async fn report(inotify: Arc<Inotify>) {
                 let event = events.next()?;
                 // Other files are in the folder, too.
                 let name = event.file_name().map_or(&b""[..], |name| name.to_bytes());
-                if name.is_empty() || name.starts_with(b"container.log") || name == b"oom" {
+                let watched = [JSON_FILE, OTHER_FILE, conmon::NAME, monitor::file::OOM];
+                if name.is_empty() || watched.iter().any(|end| name.ends_with(end.as_bytes())) {
                     changed.push((event.wd(), event.events()));
                 }
                 if events.is_buffer_empty() {

@@ -2,8 +2,9 @@
 
 use engine_types::container::LogConfig;
 use engine_types::{Error, Result};
+use monitor::log_files::Limits;
 
-use crate::log::files::Limits;
+use crate::log::files::{JSON_FILE, OTHER_FILE};
 use crate::log::forward::driver::Driver;
 use crate::log::forward::drivers;
 use crate::model::log_drivers::{LOG_DRIVERS, is_log_plugin};
@@ -28,7 +29,14 @@ const GENERAL: &[&str] = &[
 const FILES: &[&str] = &["compress", "max-file", "max-size"];
 
 const DEFAULT_SIZE: i64 = 20 << 20;
-const DEFAULT_FILES: usize = 5;
+const DEFAULT_FILES: u64 = 5;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Retention {
+    pub limits: Limits,
+    /// Compress files that are complete.
+    pub compress: bool,
+}
 
 pub(crate) fn unknown_driver(driver: &str) -> String {
     format!("logger: no log driver named '{driver}' is registered")
@@ -57,7 +65,7 @@ pub fn check_log(log: &LogConfig) -> Result<()> {
     options.bool("cache-disabled")?;
     if is_log_plugin(driver) {
         // The plugin checks its own options at the container's start.
-        return limits(log).map(drop);
+        return retention(log).map(drop);
     }
     if !LOG_DRIVERS.contains(&driver) {
         return Err(Error::invalid(unknown_driver(driver)));
@@ -83,7 +91,7 @@ pub fn check_log(log: &LogConfig) -> Result<()> {
         let text = format!("stat {}: {error}", socket.display());
         return Err(Error::invalid(text));
     }
-    limits(log).map(drop)
+    retention(log).map(drop)
 }
 
 /// How the log is sent to a receiver. `None` for plugins, and for drivers that only keep it in files.
@@ -91,14 +99,22 @@ pub(crate) fn receiver(log: &LogConfig) -> Result<Option<Driver>> {
     drivers::find(&log.r#type, Options::new(log))
 }
 
+/// The name of the file that a container's output goes to. Log shippers take all that end in `log`.
+pub fn file_name(id: &str, log: &LogConfig) -> String {
+    if log.r#type == "json-file" {
+        return format!("{id}{JSON_FILE}");
+    }
+    OTHER_FILE.to_owned()
+}
+
 /// How much of the log is kept. `None` for all of it.
-pub(crate) fn limits(log: &LogConfig) -> Result<Option<Limits>> {
+pub(crate) fn retention(log: &LogConfig) -> Result<Option<Retention>> {
     let options = Options::new(log);
     let is_json = log.r#type == "json-file";
     let is_cache = !is_json && log.r#type != "local";
     let prefix = if is_cache { "cache-" } else { "" };
     let name = |option: &str| format!("{prefix}{option}");
-    let files: Option<usize> = options.parse(&name("max-file"), |text| {
+    let files: Option<u64> = options.parse(&name("max-file"), |text| {
         let parsed = text.parse().ok();
         parsed.ok_or_else(|| Error::invalid(format!("invalid value for max-file: {text}")))
     })?;
@@ -122,9 +138,11 @@ pub(crate) fn limits(log: &LogConfig) -> Result<Option<Limits>> {
             "compress cannot be true when max-file is less than 2",
         ));
     }
-    Ok(Some(Limits {
-        max_size: size.unwrap_or(DEFAULT_SIZE).unsigned_abs(),
-        max_files,
+    Ok(Some(Retention {
+        limits: Limits {
+            max_size: size.unwrap_or(DEFAULT_SIZE).unsigned_abs(),
+            max_files,
+        },
         compress: compress.unwrap_or(!is_json && max_files > 1),
     }))
 }
@@ -136,16 +154,16 @@ mod tests {
     use super::*;
     use crate::model::record::Record;
 
-    const DEFAULT: Option<(u64, usize)> = Some((20 << 20, 5));
+    const DEFAULT: Option<(u64, u64)> = Some((20 << 20, 5));
 
-    fn kept(log: &LogConfig) -> Option<(u64, usize)> {
-        let limits = limits(log).unwrap()?;
+    fn kept(log: &LogConfig) -> Option<(u64, u64)> {
+        let limits = retention(log).unwrap()?.limits;
         Some((limits.max_size, limits.max_files))
     }
 
     #[test]
     fn logs_of_every_driver_rotate_unless_the_size_is_unlimited() {
-        let check = |driver: &str, options: Value, expected: Option<(u64, usize)>| {
+        let check = |driver: &str, options: Value, expected: Option<(u64, u64)>| {
             let log = json!({"Type": driver, "Config": options});
             let parsed: LogConfig = serde_json::from_value(log.clone()).unwrap();
             assert_eq!(kept(&parsed), expected, "{log}");
@@ -170,7 +188,7 @@ mod tests {
 
     #[test]
     fn records_without_the_default_limit_keep_every_line_and_their_copies_rotate() {
-        let check = |driver: &str, options: Value, expected: Option<(u64, usize)>| {
+        let check = |driver: &str, options: Value, expected: Option<(u64, u64)>| {
             let log = json!({"Type": driver, "Config": options});
             let stored =
                 json!([{"host_config": {"LogConfig": log}}, {"exposed": null, "bindings": null}]);

@@ -2,19 +2,19 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom};
 
 use engine_types::Result;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Doing, blocking};
-use crate::log::files::{HeldFile, LogFiles};
+use crate::log::files::{HeldFile, LogFile, LogFiles};
 
-/// Longer than any record of conmon, which writes at most 8 KiB of text into one.
-const RECORD_LIMIT: u64 = 64 << 10;
+/// Longer than any record, with its escapes and attributes.
+const RECORD_LIMIT: u64 = 1 << 20;
 
 /// A reader keeps so many of the later files open, and so many bytes.
-const HELD_FILES: usize = 256;
+pub(super) const HELD_FILES: usize = 256;
 const HELD_BYTES: u64 = 256 << 20;
 
 const WHAT: &str = "read the log";
@@ -35,7 +35,7 @@ pub(crate) struct Cursor {
     /// The record read last, or the part of the next one that is there.
     record: Vec<u8>,
     has_record: bool,
-    /// The files after the open one, in order.
+    /// Files after the open one, in order.
     held: VecDeque<HeldFile>,
     /// Files were deleted before they were read.
     has_skipped: bool,
@@ -43,7 +43,7 @@ pub(crate) struct Cursor {
 
 struct Open {
     reader: BufReader<File>,
-    /// conmon has left this file: at its end, go on with the next one.
+    /// The monitor has left this file: at its end, go on with the next one.
     complete: bool,
 }
 
@@ -60,6 +60,13 @@ impl Cursor {
         }
     }
 
+    /// Gives a new cursor files that are open already, oldest first.
+    pub fn with_held(mut self, held: VecDeque<HeldFile>) -> Self {
+        self.held = held;
+        self.held.retain(|held| held.number >= self.position.file);
+        self
+    }
+
     /// The place after the record read last.
     pub fn position(&self) -> Position {
         self.position
@@ -72,21 +79,25 @@ impl Cursor {
         if self.open.is_none() {
             return Ok(());
         }
-        let last = self
-            .held
-            .back()
-            .map_or(self.position.file, |held| held.number);
-        for number in self.files.all_numbers().doing(WHAT)? {
-            if number <= last {
-                continue;
-            }
+        let files = match self.files.try_list() {
+            // The line that follows this rotation brings another call.
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
+            listed => listed.doing(WHAT)?,
+        };
+        loop {
+            let last = self
+                .held
+                .back()
+                .map_or(self.position.file, |held| held.number);
             let sizes = self.held.iter().flat_map(|held| held.file.metadata());
             if self.held.len() >= HELD_FILES || sizes.map(|m| m.len()).sum::<u64>() >= HELD_BYTES {
-                break;
+                return Ok(());
             }
-            self.held.extend(self.files.hold(number).doing(WHAT)?);
+            let Some(next) = files.hold_from(last + 1).doing(WHAT)? else {
+                return Ok(());
+            };
+            self.held.push_back(next);
         }
-        Ok(())
     }
 
     /// Whether files were deleted before they were read, since the last call.
@@ -119,7 +130,7 @@ impl Cursor {
                 return Ok(Some(&self.record));
             }
             if length == RECORD_LIMIT {
-                // This is not from conmon: skip it.
+                // This is no record: skip it.
                 self.position.offset += length;
                 self.record.clear();
             } else if open.complete {
@@ -129,7 +140,7 @@ impl Cursor {
                     offset: 0,
                 };
             } else if !self.files.is_current(open.reader.get_ref()).doing(WHAT)? {
-                // Read once more what conmon wrote before it left the file.
+                // Read once more what the monitor wrote before it left the file.
                 open.complete = true;
             } else if open.reader.get_ref().metadata().doing(WHAT)?.len() < self.position.offset {
                 // Somebody has truncated the log.
@@ -145,23 +156,19 @@ impl Cursor {
     /// Opens the file of the position or, if that has been read or deleted, the next one. False if there is none.
     pub async fn open(&mut self) -> Result<bool> {
         let (files, from) = (self.files.clone(), self.position);
-        let held = self.held.pop_front();
+        let mut held = std::mem::take(&mut self.held);
         // Decompressing takes a while.
         let opened = blocking(move || {
-            if let Some(held) = held {
-                return files.decompress(held).doing(WHAT).map(Some);
-            }
-            let numbers = files.numbers().doing(WHAT)?;
-            for number in numbers.into_iter().filter(|number| *number >= from.file) {
-                if let Some(file) = files.open(number).doing(WHAT)? {
-                    return Ok(Some(file));
-                }
-            }
-            Ok(None)
+            let file = open_from(&files, &held, from.file).doing(WHAT)?;
+            Ok(file.map(|file| {
+                held.retain(|held| held.number > file.number);
+                (file, held)
+            }))
         });
-        let Some(file) = opened.await? else {
+        let Some((file, held)) = opened.await? else {
             return Ok(false);
         };
+        self.held = held;
         if file.number != self.position.file {
             self.has_skipped |= self.position.file != 0;
             self.position = Position {
@@ -179,4 +186,16 @@ impl Cursor {
         });
         Ok(true)
     }
+}
+
+/// Opens the first file that has this number or a higher one, on the disk or among those that are held.
+pub(super) fn open_from(files: &LogFiles, held: &VecDeque<HeldFile>, number: u64) -> std::io::Result<Option<LogFile>> {
+    let next = held.iter().find(|held| held.number >= number);
+    if next.is_none_or(|next| next.number > number)
+        && let Some(file) = files.open_from(number)?
+        && next.is_none_or(|next| file.number < next.number)
+    {
+        return Ok(Some(file));
+    }
+    next.map(|next| files.decompress(next)).transpose()
 }

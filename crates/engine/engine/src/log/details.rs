@@ -15,6 +15,8 @@ use crate::model::record::Record;
 
 /// Maximum size of a tag in bytes. It goes with each message.
 const MAX_TAG: usize = 4 << 10;
+/// The same for all attributes of a record.
+const MAX_ATTRIBUTES: usize = 256 << 10;
 
 /// Facts about a container that log drivers send.
 #[derive(Clone, Debug)]
@@ -53,12 +55,29 @@ impl Details {
         Ok(details)
     }
 
-    /// `docker logs --details` puts this before each line: `label=value,tag=value`, escaped as in URLs.
-    pub fn text(&self) -> String {
+    fn attributes_with_tag(&self) -> BTreeMap<String, String> {
         let mut attributes = self.attributes.clone();
         if !self.tag.is_empty() {
             attributes.insert("tag".to_owned(), self.tag.clone());
         }
+        attributes
+    }
+
+    /// The field `attrs` of each record of `json-file`. `None` if it would be empty.
+    pub fn json(&self) -> Result<Option<Vec<u8>>> {
+        let attributes = self.attributes_with_tag();
+        let json = serde_json::to_vec(&attributes).map_err(Error::system)?;
+        if json.len() > MAX_ATTRIBUTES {
+            return Err(Error::invalid(format!(
+                "the labels and variables for each line of the log are longer than {MAX_ATTRIBUTES} bytes"
+            )));
+        }
+        Ok((!attributes.is_empty()).then_some(json))
+    }
+
+    /// `docker logs --details` puts this before each line: `label=value,tag=value`, escaped as in URLs.
+    pub fn text(&self) -> String {
+        let attributes = self.attributes_with_tag();
         let pairs = attributes.iter();
         let pairs = pairs.map(|(name, value)| {
             format!(

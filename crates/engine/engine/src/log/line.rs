@@ -1,36 +1,78 @@
-//! Lines of conmon's logs, in CRI format: `2026-01-01T00:00:00.000000000+00:00 stdout F text`.
+//! The records of a log: the monitor's [JSON](monitor::record), and the CRI format of conmon, such as
+//! `2026-01-01T00:00:00.000000000+00:00 stdout F text`.
+
+use std::borrow::Cow;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
 
 use crate::streams::StdStream;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line<'a> {
     pub time: &'a str,
     pub stream: StdStream,
-    /// The line of output is complete (`F`). Otherwise the stream's next record continues it (`P`).
+    /// The line of output is complete. Otherwise the stream's next record continues it.
     pub complete: bool,
-    pub text: &'a [u8],
+    /// Without the newline.
+    pub text: Cow<'a, [u8]>,
+}
+
+#[derive(Deserialize)]
+struct Json<'a> {
+    log: String,
+    stream: &'a str,
+    time: &'a str,
+    bytes: Option<&'a str>,
 }
 
 /// Parses a line, given without its newline. `None` if it is no log record.
 pub fn parse(line: &[u8]) -> Option<Line<'_>> {
+    match line.first()? {
+        b'{' => parse_json(line),
+        // A power cut leaves zeros in front of the next record.
+        0 => parse_json(line.rsplit(|byte| *byte == 0).next()?),
+        _ => parse_cri(line),
+    }
+}
+
+fn parse_stream(name: &[u8]) -> Option<StdStream> {
+    match name {
+        b"stdout" => Some(StdStream::Stdout),
+        b"stderr" => Some(StdStream::Stderr),
+        _ => None,
+    }
+}
+
+fn parse_json(line: &[u8]) -> Option<Line<'_>> {
+    let record: Json<'_> = serde_json::from_slice(line).ok()?;
+    let mut text = match record.bytes {
+        Some(bytes) => STANDARD.decode(bytes).ok()?,
+        None => record.log.into_bytes(),
+    };
+    Some(Line {
+        time: record.time,
+        stream: parse_stream(record.stream.as_bytes())?,
+        complete: text.pop_if(|last| *last == b'\n').is_some(),
+        text: text.into(),
+    })
+}
+
+fn parse_cri(line: &[u8]) -> Option<Line<'_>> {
     let mut parts = line.splitn(4, |byte| *byte == b' ');
     let time = std::str::from_utf8(parts.next()?).ok()?;
-    let stream = match parts.next()? {
-        b"stdout" => StdStream::Stdout,
-        b"stderr" => StdStream::Stderr,
-        _ => return None,
-    };
+    let stream = parse_stream(parts.next()?)?;
     let complete = match parts.next()? {
         b"F" => true,
         b"P" => false,
         _ => return None,
     };
-    let text = parts.next().unwrap_or_default();
     Some(Line {
         time,
         stream,
         complete,
-        text,
+        text: parts.next().unwrap_or_default().into(),
     })
 }
 
@@ -42,17 +84,22 @@ impl Line<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::time::Duration;
+
+    use monitor::record::{Encoder, Stream};
     use proptest::prelude::*;
 
+    use super::*;
+
     #[test]
-    fn parses_records() {
+    fn parses_conmons_records() {
         let line = parse(b"2026-01-01T00:00:00.5+00:00 stderr P two words ").unwrap();
         assert_eq!(line.stream, StdStream::Stderr);
         assert!(!line.complete);
-        assert_eq!(line.text, b"two words ");
+        assert_eq!(*line.text, *b"two words ");
         assert!(line.timestamp().is_some());
-        assert_eq!(parse(b"t stdout F ").unwrap().text, b"");
+        assert_eq!(*parse(b"t stdout F ").unwrap().text, *b"");
+        assert_eq!(*parse(b"t stdout F {\xff").unwrap().text, *b"{\xff");
         assert_eq!(parse(b"t stdout X a"), None);
         assert_eq!(parse(b"t stdin F a"), None);
         assert_eq!(parse(b"nonsense"), None);
@@ -65,10 +112,15 @@ mod tests {
         }
 
         #[test]
-        fn text_is_preserved(text in proptest::collection::vec(any::<u8>().prop_filter("newline", |b| *b != b'\n'), 0..50)) {
-            let mut line = b"2026-01-01T00:00:00Z stdout F ".to_vec();
-            line.extend_from_slice(&text);
-            prop_assert_eq!(parse(&line).unwrap().text, text.as_slice());
+        fn the_monitors_records_keep_every_byte(text: Vec<u8>, seconds in 0..1_u64 << 32, nanos in 0..1_000_000_000_u32) {
+            let time = Duration::new(seconds, nanos);
+            let mut record = Vec::new();
+            Encoder::new(br#"{"a":"b"}"#.to_vec()).encode(Stream::Stderr, &text, time, &mut record);
+            let line = parse(record.strip_suffix(b"\n").unwrap()).unwrap();
+            prop_assert_eq!(line.stream, StdStream::Stderr);
+            prop_assert_eq!(line.timestamp().unwrap().as_duration().unsigned_abs(), time);
+            prop_assert_eq!(line.complete, text.ends_with(b"\n"));
+            prop_assert_eq!(&*line.text, text.trim_suffix(b"\n"));
         }
     }
 }

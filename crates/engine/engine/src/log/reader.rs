@@ -4,17 +4,15 @@ use bytes::Bytes;
 use engine_types::Result;
 use tokio::sync::watch;
 
-use crate::error::{Doing, blocking};
+use crate::error::blocking;
 use crate::log::changes::Changes;
 use crate::log::cursor::{Cursor, Position};
 use crate::log::files::LogFiles;
 use crate::log::line::{self, Line};
-use crate::log::tail::tail_range;
+use crate::log::tail;
 use crate::state::container::Phase;
 use crate::streams::{Output, StdStream};
 
-/// A rotation may delete the wanted lines before their file is open. Then the search begins again.
-const MAX_SEARCHES: usize = 5;
 const SKIPPED: &str = "pontoon: lines are missing here, because the log was rotated faster than this client read it\n";
 
 #[derive(Clone, Debug, Default)]
@@ -37,8 +35,6 @@ pub(crate) struct LogReader {
     /// With [`LogOptions::follow`]: says when the log has grown.
     changes: Option<Changes>,
     filter: Filter,
-    /// If the container is not running, wait for its next run.
-    next_run: bool,
 }
 
 impl LogReader {
@@ -47,7 +43,6 @@ impl LogReader {
         options: LogOptions,
         details: String,
         changes: Option<Changes>,
-        next_run: bool,
     ) -> Self {
         let time = |time: Option<(i64, i32)>| {
             time.and_then(|(seconds, nanos)| jiff::Timestamp::new(seconds, nanos).ok())
@@ -62,29 +57,18 @@ impl LogReader {
                 details,
                 inside_line: [false; 2],
             },
-            next_run,
         }
     }
 
     /// Returns a cursor at the first wanted line, and the log's present end.
     async fn open(&self) -> Result<(Cursor, Position)> {
         let options = &self.filter.options;
-        let (tail, streams) = (options.tail, (options.stdout, options.stderr));
+        let lines = options.tail;
+        let streams = (options.stdout, options.stderr);
         let files = self.files.clone();
-        blocking(move || files.prepare().doing("read the log")).await?;
-        let mut searches = 0;
-        loop {
-            let files = self.files.clone();
-            let range = blocking(move || tail_range(&files, tail.unwrap_or(0), streams));
-            let (start, end) = range.await?;
-            searches += 1;
-            let start = tail.map_or(Position::default(), |_| start);
-            let mut cursor = Cursor::new(self.files.clone(), start);
-            let is_in_range = cursor.open().await? && cursor.position() <= end;
-            if is_in_range || searches == MAX_SEARCHES {
-                return Ok((cursor, end));
-            }
-        }
+        let (mut cursor, end) = blocking(move || tail::open(files, lines, streams)).await?;
+        cursor.open().await?;
+        Ok((cursor, end))
     }
 
     /// Sends a line, and holds the log's new files while the client is busy. Returns false if the client has gone.
@@ -113,8 +97,7 @@ impl LogReader {
         loop {
             cursor.hold_later_files()?;
             // Get the phase before reading. If the container has exited, its last output is read in this round.
-            self.next_run &= !phase.has_changed().unwrap_or(true);
-            let running = phase.borrow_and_update().running || self.next_run;
+            let running = phase.borrow_and_update().running;
             while (follow || cursor.position() < end)
                 && let Some(record) = cursor.next().await?
             {
@@ -141,7 +124,7 @@ impl LogReader {
             tokio::select! {
                 // An exit comes first: the last lines are still to be read, also if the log is gone by now.
                 biased;
-                Ok(()) = phase.changed() => self.next_run = false,
+                Ok(()) = phase.changed() => {}
                 changed = changes.changed() => if changed.is_err() { return Ok(()) },
                 () = output.closed() => return Ok(()),
                 () = wait_until(self.filter.until) => return Ok(()),
@@ -210,7 +193,7 @@ impl Filter {
         if !continues {
             bytes.extend_from_slice(self.details.as_bytes());
         }
-        bytes.extend_from_slice(record.text);
+        bytes.extend_from_slice(&record.text);
         if record.complete {
             bytes.push(b'\n');
         }
@@ -259,7 +242,6 @@ mod tests {
             options,
             String::new(),
             None,
-            false,
         );
         reader.run(phase.subscribe(), &send).await.unwrap();
         drop(send);
@@ -268,29 +250,6 @@ mod tests {
             text.extend_from_slice(&bytes);
         }
         String::from_utf8(text).unwrap()
-    }
-
-    #[tokio::test]
-    async fn the_tail_is_searched_again_when_a_rotation_deletes_it() {
-        let dir = log(&[]);
-        let current = dir.path().join("log");
-        // The reader waits at this pipe in the middle of its search.
-        let former = dir.path().join("log.1.gz");
-        rustix::fs::mkfifoat(rustix::fs::CWD, &former, rustix::fs::Mode::RWXU).unwrap();
-        let rotation = std::thread::spawn(move || {
-            let pipe = std::fs::File::create(&former).unwrap();
-            std::fs::remove_file(former).unwrap();
-            std::fs::write(current, "t stdout F b\nt stdout F c\n").unwrap();
-            let mut pipe = flate2::write::GzEncoder::new(pipe, flate2::Compression::fast());
-            std::io::Write::write_all(&mut pipe, b"t stdout F a\n").unwrap();
-        });
-        let options = LogOptions {
-            stdout: true,
-            tail: Some(1),
-            ..LogOptions::default()
-        };
-        assert_eq!(read(&dir, options).await, "c\n");
-        rotation.join().unwrap();
     }
 
     #[tokio::test]
@@ -352,40 +311,32 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_client_gets_rotated_lines_or_is_told_of_the_gap() {
+    async fn a_slow_client_gets_its_open_file_and_is_told_of_the_gap() {
         let dir = log(&["stdout F a", "stdout F b", "stdout F c"]);
         let files = LogFiles::new(dir.path().join("log"));
-        files.tidy(1).unwrap();
         let options = LogOptions {
             stdout: true,
             ..LogOptions::default()
         };
         let (_changed, changes) = watch::channel(());
-        let reader = LogReader::new(files.clone(), options, String::new(), Some(changes), false);
+        let reader = LogReader::new(files.clone(), options, String::new(), Some(changes));
         let (send, mut receive) = mpsc::channel(1);
         let (_phase, phases) = watch::channel(Phase::default());
         tokio::spawn(async move { reader.run(phases, &send).await.unwrap() });
         assert_eq!(receive.recv().await.unwrap().1, "a\n");
-        // The reader learns of none of these rotations. It has only the next file.
-        for text in ["held", "lost", "last"] {
-            reopen(dir.path());
+        // The reader learns of none of these rotations. It has only the open file.
+        for text in ["lost", "last"] {
+            rotate(&files, 1);
             std::fs::write(files.path(), format!("t stdout F {text}\n")).unwrap();
-            files.tidy(1).unwrap();
         }
-        for line in ["b\n", "c\n", "held\n", SKIPPED, "last\n"] {
+        for line in ["b\n", "c\n", SKIPPED, "last\n"] {
             assert_eq!(receive.recv().await.unwrap().1, line);
         }
     }
 
-    /// conmon's way to begin a new file.
-    fn reopen(dir: &std::path::Path) {
-        std::fs::write(dir.join("log.tmp"), "").unwrap();
-        disk::rename(
-            &dir.join("log.tmp"),
-            &dir.join("log"),
-            disk::Survives::Crash,
-        )
-        .unwrap();
+    fn rotate(files: &LogFiles, max_files: u64) {
+        let listing = monitor::log_files::Listing::read(files.path()).unwrap();
+        listing.rotate(max_files).unwrap();
     }
 
     #[tokio::test]
@@ -401,7 +352,6 @@ mod tests {
             }
         };
         files.prepare().unwrap();
-        files.tidy(3).unwrap();
         let mut followed = Cursor::new(files.clone(), Position::default());
         let mut seen = Vec::new();
         for round in 0..5 {
@@ -412,8 +362,7 @@ mod tests {
                     seen.push(String::from_utf8(record.text.to_vec()).unwrap());
                 }
             }
-            reopen(dir.path());
-            files.tidy(3).unwrap();
+            rotate(&files, 3);
             files.compress_old().unwrap();
         }
         let all: Vec<String> = (0..50).map(|n| n.to_string()).collect();

@@ -1,13 +1,14 @@
 //! Finds the last lines of a log by reading it backwards.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 
 use engine_types::Result;
 
 use crate::error::Doing;
-use crate::log::cursor::Position;
-use crate::log::files::LogFiles;
+use crate::log::cursor::{Cursor, HELD_FILES, Position, open_from};
+use crate::log::files::{LogFile, LogFiles};
 use crate::log::line;
 use crate::streams::StdStream;
 
@@ -16,9 +17,29 @@ const BLOCK: u64 = 64 << 10;
 
 const WHAT: &str = "read the log";
 
+/// Returns a cursor at the last `lines` lines of the given streams, or at the first one, and the log's present end.
+pub(crate) fn open(files: LogFiles, lines: Option<usize>, streams: (bool, bool)) -> Result<(Cursor, Position)> {
+    // A fast writer's rotations delete a file within milliseconds.
+    let listed = files.list().doing(WHAT)?;
+    let numbers = listed.numbers();
+    let mut held = VecDeque::new();
+    for number in &numbers[numbers.len().saturating_sub(HELD_FILES)..] {
+        let file = listed.hold_from(*number).doing(WHAT)?;
+        held.extend(file.filter(|file| file.number == *number));
+    }
+    drop(listed);
+    let newest_first = numbers.iter().rev().map(|number| {
+        let file = open_from(&files, &held, *number).doing(WHAT)?;
+        Ok(file.filter(|file| file.number == *number))
+    });
+    let (start, end) = tail_range(newest_first.filter_map(Result::transpose), lines.unwrap_or(0), streams)?;
+    let start = lines.map_or(Position::default(), |_| start);
+    Ok((Cursor::new(files, start).with_held(held), end))
+}
+
 /// The places where the last `lines` lines of the given streams begin and end.
-pub(crate) fn tail_range(
-    files: &LogFiles,
+fn tail_range(
+    newest_first: impl Iterator<Item = Result<LogFile>>,
     lines: usize,
     (stdout, stderr): (bool, bool),
 ) -> Result<(Position, Position)> {
@@ -30,11 +51,9 @@ pub(crate) fn tail_range(
     };
     let mut end = None;
     let mut oldest = Position::default();
-    for number in files.numbers().doing(WHAT)?.into_iter().rev() {
-        let Some(mut open) = files.open(number).doing(WHAT)? else {
-            // A rotation has deleted the file. Without an end, the caller searches again.
-            return Ok((Position::default(), end.unwrap_or_default()));
-        };
+    for open in newest_first {
+        let mut open = open?;
+        let number = open.number;
         let place = |offset| Position {
             file: number,
             offset,
@@ -139,9 +158,9 @@ mod tests {
     fn right_after_a_rotation_the_tail_ends_in_the_former_file() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("log.1"), "t stdout F a\nt stdout F b\n").unwrap();
-        std::fs::write(dir.path().join("log.2"), "").unwrap();
-        let range = tail_range(&LogFiles::new(dir.path().join("log")), 1, (true, true));
+        std::fs::write(dir.path().join("log"), "").unwrap();
+        let (cursor, end) = open(LogFiles::new(dir.path().join("log")), Some(1), (true, true)).unwrap();
         let at = |offset| Position { file: 1, offset };
-        assert_eq!(range.unwrap(), (at(13), at(26)));
+        assert_eq!((cursor.position(), end), (at(13), at(26)));
     }
 }

@@ -18,6 +18,7 @@ use crate::database::{CONTAINERS, IMAGES, REFERENCES, Records, STORE, Write};
 use crate::error::Doing;
 pub use crate::files::directory::remove_dir;
 use crate::image::store::Images;
+pub use crate::log::config::file_name as log_name;
 use crate::log::files::LogFiles;
 pub use crate::log::line::parse as parse_log_line;
 pub use crate::model::legacy_link::parse as parse_link;
@@ -45,7 +46,7 @@ pub fn database(data_root: &Path) -> PathBuf {
 
 /// The files of the log at `path`, the oldest first. Some may end in `.gz`.
 pub fn log_files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
-    LogFiles::new(path.to_owned()).paths()
+    Ok(LogFiles::new(path.to_owned()).list()?.paths())
 }
 
 /// Forgets that containers have used a volume, which leaves the data root.

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use engine_types::plugin::Plugin;
 use engine_types::{Error, Result, id};
+use monitor::Options;
+use monitor::log_files::Limits;
 use rustix::io::Errno;
 use rustix::mount::MountPropagationFlags;
 use tokio::time::{Instant, sleep, timeout};
@@ -19,9 +21,9 @@ use crate::files::directory::remove_dir;
 use crate::files::mount_points::mount_points;
 use crate::files::overlay;
 use crate::log::line;
-use crate::runtime::bundle::{conmon_of, read_exit_code};
-use crate::runtime::conmon::{Conmon, Kind, Log};
-use crate::runtime::exit_codes::SPARE;
+use crate::runtime::attach::Listener;
+use crate::runtime::bundle::{monitor_of, read_exit_code};
+use crate::runtime::monitor::Launch;
 use crate::runtime::oci::Runtimes;
 use crate::runtime::process::{ended, has_ended, pidfd, read_pid};
 use crate::runtime::{api_socket, cgroup, device_filter, signal, systemd};
@@ -31,9 +33,9 @@ use crate::spec::mounts::keep_source_flags;
 const START: Duration = Duration::from_secs(30);
 /// Seconds between SIGTERM and SIGKILL.
 const GRACE: u32 = 10;
-/// Time for conmon to write the last output and the exit code.
+/// Time for the monitor to write the last output and the exit code.
 const LAST_WORDS: Duration = Duration::from_secs(2);
-/// The file with the output. conmon empties it at this size, and the daemon copies it to its own log every second.
+/// The file with the output. The monitor empties it at this size, and the daemon copies it to its own log every second.
 const OUTPUT: &str = "output";
 const OUTPUT_LIMIT: u64 = 256 << 10;
 
@@ -74,8 +76,9 @@ impl Process {
     /// Finds the process that an earlier daemon has started.
     pub fn find(engine: &Config, plugin: &Plugin) -> Option<Self> {
         let bundle = bundle(engine, &plugin.id);
-        conmon_of(&bundle)?;
-        let mut process = Self::new(engine, plugin, read_pid(&bundle.join("pid"))?).ok()?;
+        monitor_of(&bundle)?;
+        let mut process =
+            Self::new(engine, plugin, read_pid(&bundle.join(monitor::file::PID))?).ok()?;
         process.copied = bundle.join(OUTPUT).metadata().map_or(0, |file| file.len());
         read_exit_code(&bundle).is_none().then_some(process)
     }
@@ -100,24 +103,22 @@ impl Process {
             .filter_map(|mount| mount.source.as_deref());
         let held = api_socket::hand_over(&engine.api_sockets, sources, &bundle)?;
         let _cgroups = runtimes.cgroups.read().await;
-        let conmon = Conmon {
+        let launch = Launch {
             id,
-            unit: id,
-            name: &plugin.name,
-            bundle: &bundle,
-            tty: false,
-            stdin: false,
-            keep_stdin: false,
-            log: Some(Log {
-                path: bundle.join(OUTPUT),
-                max_size: Some(OUTPUT_LIMIT),
-            }),
-            kind: Kind::Container,
+            options: Options {
+                bundle: bundle.clone(),
+                log: Some(bundle.join(OUTPUT)),
+                limits: Some(Limits {
+                    max_size: OUTPUT_LIMIT,
+                    max_files: 1,
+                }),
+                ..Options::default()
+            },
             in_scope: cgroup::is_managed(&engine.cgroup_parent),
             held: &held,
-            oom_score_adj: None,
         };
-        let pid = runtimes.conmon("", &conmon)?.pid().await?;
+        let mut monitor = runtimes.monitor("", &launch, &Listener::bind(&bundle)?)?;
+        let pid = monitor.pid().await?;
         let process = Self::new(&engine, plugin, pid)?;
         if runtimes.was_created_by_crun(id) {
             let group = cgroup::new_path(&engine.cgroup_parent, id);
@@ -160,8 +161,8 @@ impl Process {
                 sleep(Duration::from_secs(1)).await;
             }
         }
-        if let Some(conmon) = conmon_of(&self.bundle) {
-            let _ = timeout(LAST_WORDS, ended(&conmon)).await;
+        if let Some(monitor) = monitor_of(&self.bundle) {
+            let _ = timeout(LAST_WORDS, ended(&monitor)).await;
         }
         match read_exit_code(&self.bundle) {
             Some(code) => self.failure(format!("it has exited with code {code}")),
@@ -199,7 +200,7 @@ impl Process {
         for record in records.filter_map(|record| record.strip_suffix(b"\n")) {
             self.copied += record.len() as u64 + 1;
             if let Some(line) = line::parse(record).filter(|line| !line.text.is_empty()) {
-                let text = String::from_utf8_lossy(line.text);
+                let text = String::from_utf8_lossy(&line.text);
                 tracing::info!(plugin = self.name, line = ?text, "output of a plugin");
                 self.last_line = text.chars().take(300).collect();
             }
@@ -213,7 +214,7 @@ fn prepare(engine: &Config, plugin: &Plugin, is_runc: bool) -> Result<()> {
     let bundle = bundle(engine, &plugin.id);
     let what = "create the plugin's bundle";
     disk::create_dirs(&bundle, 0o700).doing(what)?;
-    for name in [SOCKETS, LOGGING, EMPTY, SPARE] {
+    for name in [SOCKETS, LOGGING, EMPTY] {
         std::fs::create_dir_all(bundle.join(name)).doing(what)?;
     }
     let folder = PluginFolder::new(&engine.data_root, &plugin.id);
@@ -270,9 +271,9 @@ pub(super) async fn clean_up(runtimes: &Runtimes, id: &str) {
         tracing::warn!(id, %error, "OCI runtime failed to delete a plugin");
         runtimes.forget(id);
     }
-    if let Some(conmon) = conmon_of(&bundle) {
-        let _ = signal::send(&conmon, signal::KILL);
-        let _ = timeout(LAST_WORDS, ended(&conmon)).await;
+    if let Some(monitor) = monitor_of(&bundle) {
+        let _ = signal::send(&monitor, signal::KILL);
+        let _ = timeout(LAST_WORDS, ended(&monitor)).await;
     }
     let group = cgroup::new_path(&engine.cgroup_parent, id);
     let cleared = blocking(move || {

@@ -151,7 +151,7 @@ fn requested(mount: &Mount, engine: &Config, bundle: &Path) -> Result<Value> {
                 "the source {source:?} of {target} is not an absolute path"
             )));
         }
-        source = dockers_paths::redirect_for_plugin(&source, &engine.data_root)?;
+        source = dockers_paths::redirect_for_plugin(&source, &engine.data_root);
         if !Path::new(&source).exists() {
             return Err(Error::invalid(format!(
                 "{source} does not exist: create it, because the plugin mounts it at {target}"

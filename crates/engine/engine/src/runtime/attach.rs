@@ -1,157 +1,150 @@
-//! conmon's attach socket, which carries the standard streams of a process.
-//!
-//! conmon listens on a sequenced-packet socket in the bundle. A packet that it sends is one byte (2 for stdout, 3 for
-//! stderr) and output. A packet that it receives is input. Shutting down our sending side closes the process's stdin.
+//! Connects clients to the standard streams of a process, through pipes that its monitor gets.
 
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixListener;
+use std::path::Path;
 
 use bytes::Bytes;
 use engine_types::Result;
-use rustix::io::Errno;
-use rustix::net::{AddressFamily, RecvFlags, SocketAddrUnix, SocketFlags, SocketType};
-use tokio::io::unix::AsyncFd;
+use monitor::Request;
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
 
+use super::conmon;
 use crate::error::Doing;
-use crate::sockets;
-use crate::streams::{Client, StdStream};
+use crate::streams::{Client, Output, StdStream};
 
-/// Largest packet that conmon sends: its buffer and the byte for the stream.
-const PACKET: usize = 8192 + 1;
-/// Largest packet that conmon reads: it drops the rest of a longer one.
-const INPUT: usize = 8192;
+/// The monitor's socket in the bundle.
+const SOCKET: &str = "monitor.sock";
+/// The most output that goes to a client in one piece.
+const CHUNK: u64 = 256 << 10;
 
-/// A connection to conmon's attach socket.
-pub(crate) struct Connection(Arc<AsyncFd<OwnedFd>>);
+/// The socket of a monitor that is about to start.
+pub(crate) struct Listener(UnixListener);
 
-impl Connection {
-    pub fn open(bundle: &Path) -> Result<Self> {
-        let what = "attach to the container's streams";
-        // The path goes through a descriptor: a socket address holds 108 bytes, and paths of bundles are longer.
-        let dir = rustix::fs::open(
-            bundle,
-            rustix::fs::OFlags::PATH | rustix::fs::OFlags::CLOEXEC,
-            rustix::fs::Mode::empty(),
-        )
-        .doing(what)?;
-        let path = PathBuf::from(format!("/proc/self/fd/{}/attach", dir.as_raw_fd()));
-        let socket = rustix::net::socket_with(
-            AddressFamily::UNIX,
-            SocketType::SEQPACKET,
-            SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
-            None,
-        )
-        .doing(what)?;
-        let address = SocketAddrUnix::new(path).doing(what)?;
-        rustix::net::connect(&socket, &address).doing(what)?;
-        Ok(Self(Arc::new(sockets::register(socket).doing(what)?)))
-    }
-
-    /// Copies streams in both directions, in the background, until the process ends or the client leaves.
-    pub fn serve(self, client: Client) {
-        let Client {
-            stdout,
-            stderr,
-            output,
-            stdin,
-            linger,
-        } = client;
-        let input = stdin.map(|stdin| boxed::spawn(send_input(self.0.clone(), stdin)));
-        boxed::spawn(async move {
-            let mut client = Some(output);
-            let mut packet = vec![0; PACKET];
-            loop {
-                let gone = async {
-                    match &client {
-                        Some(client) => client.closed().await,
-                        None => std::future::pending().await,
-                    }
-                };
-                let received = tokio::select! {
-                    received = receive(&self.0, &mut packet) => received,
-                    () = gone, if !linger => break,
-                };
-                let Some(bytes) = received.filter(|bytes| !bytes.is_empty()) else {
-                    break;
-                };
-                let (stream, wanted) = match bytes[0] {
-                    3 => (StdStream::Stderr, stderr),
-                    _ => (StdStream::Stdout, stdout),
-                };
-                if let Some(sender) = client.as_ref().filter(|_| wanted) {
-                    let item = (stream, Bytes::copy_from_slice(&bytes[1..]));
-                    if sender.send(item).await.is_err() {
-                        if !linger {
-                            break;
-                        }
-                        client = None;
-                    }
-                }
-            }
-            if let Some(input) = input {
-                input.abort();
-            }
-        });
+impl Listener {
+    pub fn bind(bundle: &Path) -> Result<Self> {
+        let bound = with_short_path(bundle, SOCKET, UnixListener::bind);
+        bound.map(Self).doing("create the monitor's socket")
     }
 }
 
-async fn receive<'a>(socket: &AsyncFd<OwnedFd>, packet: &'a mut [u8]) -> Option<&'a [u8]> {
-    let length = socket
-        .async_io(tokio::io::Interest::READABLE, |fd| {
-            let mut receive = || rustix::net::recv(fd, &mut *packet, RecvFlags::empty());
-            let received = match receive() {
-                // conmon closed the socket before it had read all input. The kernel reports that once, and before the last
-                // output.
-                Err(Errno::CONNRESET) => receive(),
-                other => other,
-            };
-            Ok(received?.0)
-        })
-        .await
-        .ok()?;
-    Some(&packet[..length])
+impl AsFd for Listener {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
 }
 
-async fn send_input(socket: Arc<AsyncFd<OwnedFd>>, mut stdin: mpsc::Receiver<Bytes>) {
-    while let Some(bytes) = stdin.recv().await {
-        for chunk in bytes.chunks(INPUT) {
-            let sent = socket
-                .async_io(tokio::io::Interest::WRITABLE, |fd| {
-                    Ok(rustix::net::send(
-                        fd,
-                        chunk,
-                        rustix::net::SendFlags::NOSIGNAL,
-                    )?)
-                })
-                .await;
-            if sent.is_err() {
-                return;
-            }
-        }
-    }
-    // This ends the input only: output still arrives.
-    let _ = rustix::net::shutdown(socket.get_ref(), rustix::net::Shutdown::Write);
+/// The path goes through a descriptor: a socket address holds 108 bytes, and paths of bundles are longer.
+fn with_short_path<T>(
+    bundle: &Path,
+    name: &str,
+    act: impl FnOnce(String) -> io::Result<T>,
+) -> io::Result<T> {
+    let dir = File::open(bundle)?;
+    act(format!("/proc/self/fd/{}/{name}", dir.as_raw_fd()))
+}
+
+/// Does not wait for the monitor, which may hang.
+fn connect(bundle: &Path, name: &str, kind: SocketType) -> io::Result<OwnedFd> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = rustix::net::socket_with(AddressFamily::UNIX, kind, flags, None)?;
+    with_short_path(bundle, name, |path| {
+        Ok(rustix::net::connect(&socket, &SocketAddrUnix::new(path)?)?)
+    })?;
+    Ok(socket)
+}
+
+fn send(bundle: &Path, request: Request, pipes: &[BorrowedFd<'_>]) -> io::Result<()> {
+    request.send(connect(bundle, SOCKET, SocketType::STREAM)?, pipes)
 }
 
 /// Sets the terminal's size.
 pub(crate) fn resize(bundle: &Path, height: u16, width: u16) -> Result<()> {
-    control(bundle, &format!("1 {height} {width}\n")).doing("resize the terminal")
+    let resized = if conmon::is_in(bundle) {
+        conmon::resize(bundle, height, width)
+    } else {
+        send(bundle, Request::Resize { height, width }, &[])
+    };
+    resized.doing("resize the terminal")
 }
 
-/// Asks conmon to continue the log in a new file.
-pub(crate) fn reopen_log(bundle: &Path) -> Result<()> {
-    control(bundle, "2 0 0\n").doing("ask conmon for a new log file")
+/// Copies streams in both directions, in the background, until the process ends or the client leaves.
+pub(crate) fn serve(bundle: &Path, client: Client) -> Result<()> {
+    let served = if conmon::is_in(bundle) {
+        connect(bundle, conmon::SOCKET, SocketType::SEQPACKET)
+            .and_then(|socket| conmon::serve(socket, client))
+    } else {
+        serve_by_pipes(bundle, client)
+    };
+    served.doing("attach to the container's streams")
 }
 
-/// Writes to conmon's control fifo.
-fn control(bundle: &Path, message: &str) -> std::io::Result<()> {
-    use std::io::Write;
-    use std::os::unix::fs::OpenOptionsExt;
-    let mut control = std::fs::OpenOptions::new()
-        .write(true)
-        .custom_flags(rustix::fs::OFlags::NONBLOCK.bits().cast_signed())
-        .open(bundle.join("ctl"))?;
-    control.write_all(message.as_bytes())
+fn serve_by_pipes(bundle: &Path, client: Client) -> io::Result<()> {
+    let (their_stdout, mut stdout) = pipe::pipe()?;
+    let (their_stderr, stderr) = pipe::pipe()?;
+    let stdin = client.stdin.is_some().then(pipe::pipe).transpose()?;
+    let mut theirs = vec![their_stdout.as_fd(), their_stderr.as_fd()];
+    theirs.extend(stdin.as_ref().map(|(_, theirs)| theirs.as_fd()));
+    let request = match client.end_of_log {
+        Some(_) => Request::AttachAfterLog,
+        None => Request::Attach,
+    };
+    send(bundle, request, &theirs)?;
+
+    if let Some((input, (pipe, _))) = client.stdin.zip(stdin) {
+        boxed::spawn(send_input(input, pipe));
+    }
+    let output = client.output;
+    boxed::spawn(async move {
+        let copy = async {
+            if let Some(end_of_log) = client.end_of_log
+                && let Ok(nanos) = stdout.read_u64().await
+                && let Ok(time) = jiff::Timestamp::from_nanosecond(nanos.into())
+            {
+                let _ = end_of_log.send(time);
+            }
+            tokio::join!(
+                send_output(stdout, StdStream::Stdout, client.stdout.then_some(&output)),
+                send_output(stderr, StdStream::Stderr, client.stderr.then_some(&output)),
+            );
+        };
+        tokio::select! {
+            () = copy => {}
+            () = output.closed() => {}
+        }
+    });
+    Ok(())
+}
+
+/// What a client has sent before it left still arrives.
+async fn send_input(mut input: mpsc::Receiver<Bytes>, mut pipe: pipe::Sender) {
+    while let Some(bytes) = input.recv().await {
+        if pipe.write_all(&bytes).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Without a client for this stream, the output is dropped.
+async fn send_output(pipe: pipe::Receiver, stream: StdStream, client: Option<&Output>) {
+    while pipe.readable().await.is_ok() {
+        // A client takes memory only for the output that is on its way. Even the end needs room to be read.
+        let available = rustix::io::ioctl_fionread(&pipe).unwrap_or(0);
+        let mut bytes = Vec::with_capacity((available + 1).min(CHUNK) as usize);
+        match pipe.try_read_buf(&mut bytes) {
+            Ok(1..) => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
+            Ok(0) | Err(_) => return,
+        }
+        if let Some(client) = client
+            && client.send((stream, bytes.into())).await.is_err()
+        {
+            return;
+        }
+    }
 }

@@ -1,14 +1,15 @@
-//! Files that conmon writes into a container's bundle: process ids and the exit code.
+//! Files that the monitor writes into a container's bundle: process ids and the exit code.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use engine_types::Time;
+use monitor::file;
 
-use super::exit_codes::SPARE;
+use super::conmon::{self, SPARE};
 use super::process::{pidfd, read_pid};
 
-/// Exit code of a container whose conmon was killed before it could write the code down: that of SIGKILL.
+/// Exit code of a container whose monitor was killed before it could write the code down: that of SIGKILL.
 pub(crate) const UNKNOWN_EXIT: i64 = 137;
 
 /// How a container ended.
@@ -20,7 +21,7 @@ pub(crate) struct End {
 
 /// Reads how the container ended.
 pub(crate) fn read_end(bundle: &Path) -> End {
-    let finished = std::fs::metadata(bundle.join("exit"))
+    let finished = std::fs::metadata(bundle.join(file::EXIT))
         .and_then(|metadata| metadata.modified())
         .ok()
         .and_then(|time| jiff::Timestamp::try_from(time).ok())
@@ -33,19 +34,24 @@ pub(crate) fn read_end(bundle: &Path) -> End {
 }
 
 pub(crate) fn read_exit_code(bundle: &Path) -> Option<i64> {
-    let read = |folder: &Path| std::fs::read_to_string(folder.join("exit"));
+    let read = |folder: &Path| std::fs::read_to_string(folder.join(file::EXIT));
     let text = read(bundle).or_else(|_| read(&bundle.join(SPARE))).ok()?;
     text.trim().parse().ok()
 }
 
 /// Whether the kernel has killed any process of the container for its memory.
 pub(crate) fn was_oom_killed(bundle: &Path) -> bool {
-    bundle.join("oom").exists() || bundle.join(SPARE).join("oom").exists()
+    bundle.join(file::OOM).exists() || bundle.join(SPARE).join(file::OOM).exists()
 }
 
-/// A handle on the bundle's conmon, if it is still running.
-pub(crate) fn conmon_of(bundle: &Path) -> Option<OwnedFd> {
-    let pid = read_pid(&bundle.join("conmon.pid"))?;
+fn monitor_pid(bundle: &Path) -> Option<i32> {
+    let read = |name| read_pid(&bundle.join(name));
+    read(file::MONITOR_PID).or_else(|| read(conmon::PID_FILE))
+}
+
+/// A handle on the bundle's monitor, if it is still running.
+pub(crate) fn monitor_of(bundle: &Path) -> Option<OwnedFd> {
+    let pid = monitor_pid(bundle)?;
     let handle = pidfd(pid).ok()?;
     // The pid may have been reused before the handle was open, but not since: the command line tells.
     let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
@@ -56,13 +62,13 @@ pub(crate) fn conmon_of(bundle: &Path) -> Option<OwnedFd> {
         .then_some(handle)
 }
 
-/// Kills the bundle's conmon while it starts a process, and the runtime that does this for it.
+/// Kills the bundle's monitor while it starts a process, and the runtime that does this for it.
 pub(crate) fn kill_start(bundle: &Path) {
-    let pid = read_pid(&bundle.join("conmon.pid")).and_then(rustix::process::Pid::from_raw);
-    if let (Some(_), Some(group)) = (conmon_of(bundle), pid)
+    let pid = monitor_pid(bundle).and_then(rustix::process::Pid::from_raw);
+    if let (Some(_), Some(group)) = (monitor_of(bundle), pid)
         && let Err(error) =
             rustix::process::kill_process_group(group, rustix::process::Signal::KILL)
     {
-        tracing::warn!(%error, "failed to kill a conmon that hangs");
+        tracing::warn!(%error, "failed to kill a monitor that hangs");
     }
 }

@@ -27,15 +27,18 @@ fn is_unified(path: &str) -> bool {
     rustix::fs::statfs(path).is_ok_and(|stat| i128::from(stat.f_type) == CGROUP2_MAGIC)
 }
 
-/// The parent of containers, unless the user chooses one. With `slice`, a slice if systemd can have one: the
-/// containers of an earlier release keep their parent in use as long as one of them runs.
+/// The parent of containers, unless the user chooses one. With `slice`, a slice if systemd can have one. Monitoring tools
+/// look for `/docker/ID` otherwise. A parent stays as long as containers run in it, and `/pontoon` is that of 0.6.0.
 pub fn default_parent(slice: bool) -> &'static str {
-    let events = std::fs::read_to_string(format!("{ROOT}/pontoon/cgroup.events"));
-    let is_in_use = events.is_ok_and(|events| events.contains("populated 1"));
-    if slice && systemd::is_booted() && is_v2() && !is_in_use {
-        "pontoon.slice"
-    } else {
-        "/pontoon"
+    let is_in_use = |parent: &&str| {
+        let events = unified(parent)
+            .and_then(|group| std::fs::read_to_string(group.join("cgroup.events")).ok());
+        events.is_some_and(|events| events.contains("populated 1"))
+    };
+    match ["/pontoon", "/docker"].into_iter().find(is_in_use) {
+        Some(parent) => parent,
+        None if slice && systemd::is_booted() && is_v2() => "pontoon.slice",
+        None => "/docker",
     }
 }
 

@@ -3,7 +3,7 @@
 use engine_types::Error;
 use engine_types::container::Resources;
 
-use super::conmon::NO_REPORT;
+use super::monitor::NO_REPORT;
 
 /// Exit code of a process that never ran, unless the runtime's error says more.
 const NOT_STARTED: i64 = 128;

@@ -1,4 +1,4 @@
-//! conmon and the OCI runtime, the programs that run containers, and the processes and cgroups that they create.
+//! The monitor and the OCI runtime, the programs that run containers, and the processes and cgroups that they create.
 
 pub(crate) mod api_socket;
 pub(crate) mod apparmor;
@@ -6,10 +6,10 @@ pub(crate) mod attach;
 pub(crate) mod bundle;
 pub(crate) mod cgroup;
 pub(crate) mod conmon;
-mod conmon_scope;
 pub(crate) mod device_filter;
-pub(crate) mod exit_codes;
 pub(crate) mod failure;
+pub(crate) mod monitor;
+mod monitor_scope;
 pub(crate) mod oci;
 pub(crate) mod outer_filter;
 mod plain_runc;

@@ -240,7 +240,7 @@ impl Runtimes {
             .args(["--root".as_ref(), self.root.as_os_str()])
             .args(["--log", "/dev/null"])
             .args(args)
-            .env_remove("NOTIFY_SOCKET"); // See `conmon`.
+            .env_remove("NOTIFY_SOCKET"); // See `monitor`.
         let mut call = Call::new(command, LIMIT);
         if let Some(input) = input {
             call = call.input(input);
@@ -330,7 +330,6 @@ async fn a_runtime_is_asked_again_when_its_program_is_replaced() {
         prefers_crun: false,
         refuses_escapes: false,
         crun_under_systemd: false,
-        conmon: PathBuf::new(),
         labels: Vec::new(),
         device_specs: Vec::new(),
         defaults: crate::config::Defaults::default(),

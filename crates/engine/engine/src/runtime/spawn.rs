@@ -24,14 +24,15 @@ pub(super) struct Child {
 impl Child {
     /// Starts a command with these descriptors under these numbers.
     ///
-    /// SIGHUP is blocked, because `systemctl kill -s HUP` sends it to all of a unit. OCI runtimes unblock it for containers.
+    /// SIGHUP is blocked, because `systemctl kill -s HUP` sends it to all of a unit.
     pub fn spawn(
+        program: &str,
         command: &[OsString],
         environment: &[OsString],
         dir: &Path,
         descriptors: &[(BorrowedFd<'_>, RawFd)],
     ) -> Result<Self> {
-        let pid = spawn(command, environment, dir, descriptors)
+        let pid = spawn(program, command, environment, dir, descriptors)
             .doing(format!("start {}", command[0].display()))?;
         let handle = pidfd(pid.as_raw_pid()).inspect_err(|_| {
             let _ = rustix::process::kill_process(pid, Signal::KILL);
@@ -102,11 +103,13 @@ fn only(signal: libc::c_int) -> libc::sigset_t {
 }
 
 fn spawn(
+    program: &str,
     command: &[OsString],
     environment: &[OsString],
     dir: &Path,
     descriptors: &[(BorrowedFd<'_>, RawFd)],
 ) -> io::Result<Pid> {
+    let program = CString::new(program)?;
     let command = c_strings(command)?;
     let environment = c_strings(environment)?;
     let dir = CString::new(dir.as_os_str().as_bytes())?;
@@ -146,9 +149,9 @@ fn spawn(
                     *number,
                 ))?;
             }
-            check(libc::posix_spawnp(
+            check(libc::posix_spawn(
                 &raw mut pid,
-                command[0].as_ptr(),
+                program.as_ptr(),
                 actions,
                 attributes,
                 pointers(&command).as_ptr(),

@@ -1,7 +1,7 @@
 //! The built-in seccomp profile as two filters. Otherwise runc compiles the whole profile for each start and each exec.
 //!
 //! ```text
-//!   daemon ── loads the outer filter ─► conmon ─► runc ── loads the inner filter ─► the container's process
+//!   daemon ── loads the outer filter ─► monitor ─► runc ── loads the inner filter ─► the container's process
 //! ```
 //!
 //! Filters are inherited, and the strictest answer counts. The outer one is the profile's allow-list plus the calls that runc

@@ -17,6 +17,7 @@ use rustix::mount::{
 };
 
 use crate::error::Doing;
+use crate::files::dockers_view;
 use crate::volume::bind_disks::check_source;
 use crate::volume::used::UsedStorage;
 
@@ -184,10 +185,13 @@ pub(crate) fn attach(mount: &Detached, target: &Path) -> Result<()> {
     attached().map_err(|error: Errno| {
         let _ = unmount(target);
         Error::system(format!("mount the volume at {}: {error}", target.display()))
-    })
+    })?;
+    dockers_view::follow(target, true);
+    Ok(())
 }
 
 pub(crate) fn unmount(target: &Path) -> Result<()> {
+    dockers_view::follow(target, false);
     while is_mounted(target)? {
         // The mounts below a bind are peers of the host's own, which would be unmounted with them.
         if has_mounts_below(target)? {

@@ -2,24 +2,22 @@
 
 use std::path::{Path, PathBuf};
 
-use engine_types::{Error, Result};
-
 use crate::files::directory::ids_in;
-
-const DOCKER: &str = "/var/lib/docker";
+use crate::files::dockers_view::{self, DOCKERS_ROOT, has_dockers_data};
+use crate::model::mount::ContainerMount;
 
 /// The path to mount for `source`. As long as Docker has files there, those are meant.
-pub(super) fn redirect(source: &str, data_root: &Path) -> Result<String> {
-    redirect_from(Path::new(DOCKER), source, data_root)
+pub(super) fn redirect(source: &str, data_root: &Path) -> String {
+    redirect_from(Path::new(DOCKERS_ROOT), source, data_root)
 }
 
 /// Like [`redirect`]. Many plugins also keep their state in Docker's folder of plugins, which this host may lack.
-pub(crate) fn redirect_for_plugin(source: &str, data_root: &Path) -> Result<String> {
-    match Path::new(source).strip_prefix(Path::new(DOCKER).join("plugins")) {
-        Ok(below) => Ok(state_of_plugins(Path::new(DOCKER), data_root)
+pub(crate) fn redirect_for_plugin(source: &str, data_root: &Path) -> String {
+    match Path::new(source).strip_prefix(Path::new(DOCKERS_ROOT).join("plugins")) {
+        Ok(below) => state_of_plugins(Path::new(DOCKERS_ROOT), data_root)
             .join(below)
             .display()
-            .to_string()),
+            .to_string(),
         Err(_) => redirect(source, data_root),
     }
 }
@@ -36,26 +34,30 @@ fn state_of_plugins(docker: &Path, data_root: &Path) -> PathBuf {
     }
 }
 
-fn redirect_from(docker: &Path, source: &str, data_root: &Path) -> Result<String> {
-    let is_unused = |folder: &str| {
-        let entries = std::fs::read_dir(docker.join(folder));
-        let mut entries = entries.into_iter().flatten().flatten();
-        !entries.any(|entry| entry.path().is_dir())
+fn redirect_from(docker: &Path, source: &str, data_root: &Path) -> String {
+    let Ok(below) = Path::new(source).strip_prefix(docker) else {
+        return source.to_owned();
     };
-    let below = Path::new(source).strip_prefix(docker).ok();
-    match below.filter(|_| data_root != docker) {
-        Some(path) if path.starts_with("volumes") && is_unused("volumes") => {
-            let own: PathBuf = data_root.join(path).components().collect();
-            Ok(own.display().to_string())
+    let is_ours =
+        |folder: &str| below.starts_with(folder) && !has_dockers_data(&docker.join(folder));
+    // The view of `containers` is the better source: it lacks the containers' mounted file systems.
+    let has_view = || dockers_view::is_view(&docker.join("containers"));
+    if is_ours("volumes") || (is_ours("containers") && !has_view()) {
+        let own: PathBuf = data_root.join(below).components().collect();
+        return own.display().to_string();
+    }
+    source.to_owned()
+}
+
+/// Gives writable binds the paths behind the read-only view, for one start.
+pub(crate) fn leave_view(mounts: &mut [ContainerMount]) {
+    for point in mounts.iter_mut().map(|mount| &mut mount.point) {
+        if point.r#type == "bind"
+            && point.rw
+            && let Some(path) = dockers_view::behind(Path::new(&point.source))
+        {
+            point.source = path.display().to_string();
         }
-        Some(path) if path.starts_with("containers") && is_unused("containers") => {
-            Err(Error::invalid(format!(
-                "cannot mount {source}: this engine writes no JSON log files there. Read logs through the API's \
-                 socket, use a log driver, or mount {}/containers and read */container.log in the CRI format",
-                data_root.display()
-            )))
-        }
-        _ => Ok(source.to_owned()),
     }
 }
 
@@ -82,17 +84,13 @@ mod tests {
         let docker = tempfile::tempdir().unwrap();
         let path = |below: &str| docker.path().join(below).display().to_string();
         let redirect = |below| redirect_from(docker.path(), &path(below), Path::new("/ours"));
-        assert_eq!(redirect("volumes/").unwrap(), "/ours/volumes");
-        assert_eq!(
-            redirect("volumes/v/_data").unwrap(),
-            "/ours/volumes/v/_data"
-        );
-        assert_eq!(redirect("volumes2").unwrap(), path("volumes2"));
-        let error = redirect("containers").unwrap_err().message;
-        assert!(error.contains("mount /ours/containers"), "{error}");
+        assert_eq!(redirect("volumes/"), "/ours/volumes");
+        assert_eq!(redirect("volumes/v/_data"), "/ours/volumes/v/_data");
+        assert_eq!(redirect("volumes2"), path("volumes2"));
+        assert_eq!(redirect("containers"), "/ours/containers");
         for folder in ["volumes", "containers"] {
             std::fs::create_dir_all(docker.path().join(folder).join("a")).unwrap();
-            assert_eq!(redirect(folder).unwrap(), path(folder));
+            assert_eq!(redirect(folder), path(folder));
         }
     }
 }

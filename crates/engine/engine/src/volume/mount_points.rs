@@ -8,6 +8,7 @@ use engine_types::container::{HostConfig, Mount, MountPoint};
 use engine_types::volume::CreateRequest;
 use engine_types::{Error, ErrorKind, Result};
 
+use crate::files::dockers_view::DOCKERS_ROOT;
 use crate::image::store::Images;
 use crate::model::mount::{ContainerMount, SECRET, Submounts};
 use crate::model::record::Record;
@@ -130,8 +131,9 @@ impl Volumes {
         }
         let (root, source) = (self.data_root(), Path::new(&point.source));
         let ours = source.starts_with(root) || root.starts_with(source);
+        let follows = ours || source == Path::new(DOCKERS_ROOT);
         match point.propagation.as_str() {
-            "" => point.propagation = if ours { "rslave" } else { "rprivate" }.to_owned(),
+            "" => point.propagation = if follows { "rslave" } else { "rprivate" }.to_owned(),
             given if ours && !matches!(given, "rslave" | "rshared") => {
                 return Err(Error::invalid(format!(
                     "invalid mount config: must use either propagation mode \"rslave\" or \"rshared\" when mount source is \
@@ -181,7 +183,7 @@ impl Volumes {
         if !options.copy {
             return Err(why("field VolumeOptions must not be specified".to_owned()));
         }
-        let source = redirect(&bind_source(source), self.data_root())?;
+        let source = redirect(&bind_source(source), self.data_root());
         let host_path = Path::new(&source);
         if !host_path.exists() {
             create_source(host_path)?;
@@ -217,7 +219,7 @@ impl Volumes {
         match mount.r#type.as_str() {
             "bind" => {
                 let mut mount = mount.clone();
-                mount.source = redirect(&bind_source(&mount.source), self.data_root())?;
+                mount.source = redirect(&bind_source(&mount.source), self.data_root());
                 bind_mount(&mount, target, &invalid)
             }
             "volume" => Self::volume_mount(wanted, mount, &target, &invalid),

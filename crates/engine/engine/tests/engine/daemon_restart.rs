@@ -176,11 +176,11 @@ fn nothing_is_removed_when_the_store_cannot_be_read() {
 }
 
 #[lab::test(quick)]
-fn a_container_is_killed_when_its_conmon_dies() {
+fn a_container_is_killed_when_its_monitor_dies() {
     in_world(async |world| {
         let id = world.run(&["sleep", "100"], no_network()).await;
         let bundle = world.config.exec_root.join("containers").join(&id);
-        let pid: i32 = std::fs::read_to_string(bundle.join("conmon.pid"))
+        let pid: i32 = std::fs::read_to_string(bundle.join("monitor.pid"))
             .unwrap()
             .parse()
             .unwrap();

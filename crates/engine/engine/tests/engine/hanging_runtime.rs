@@ -38,7 +38,7 @@ fn check(command: &'static str, before_hang: &'static str, expected: &'static st
             exec_root={exec_root:?} id={id}
             {before_hang}
             cd "$exec_root"
-            echo $$ $(cat containers/$id/pid) $(cat containers/$id/conmon.pid) > pids
+            echo $$ $(cat containers/$id/pid) $(cat containers/$id/monitor.pid) > pids
             touch hangs
             exec sleep 40
             "#
@@ -59,7 +59,7 @@ fn check(command: &'static str, before_hang: &'static str, expected: &'static st
         let error = tokio::task::spawn_blocking(start).await.unwrap();
         assert!(error.message.contains(expected), "{error}");
 
-        // The stand-in, the container's process and conmon end. A zombie has no `exe`.
+        // The stand-in, the container's process and monitor end. A zombie has no `exe`.
         let pids = std::fs::read_to_string(exec_root.join("pids")).unwrap();
         assert_eq!(pids.split_whitespace().count(), 3, "{pids}");
         for pid in pids.split_whitespace() {

@@ -1,4 +1,4 @@
-//! Tests of the engine with a real runtime, conmon and kernel, each in its own namespaces. They need root.
+//! Tests of the engine with a real runtime, monitor and kernel, each in its own namespaces. They need root.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod copy;

@@ -76,7 +76,6 @@ impl World {
             prefers_crun: false,
             refuses_escapes: false,
             crun_under_systemd: false,
-            conmon: "/usr/bin/conmon".into(),
             labels: Vec::new(),
             device_specs: Vec::new(),
             defaults: Defaults {
@@ -122,7 +121,7 @@ impl World {
     fn kill_all(&self) {
         let containers = self.config.exec_root.join("containers");
         for id in entries(&containers) {
-            for file in ["conmon.pid", "pid"] {
+            for file in ["monitor.pid", "pid"] {
                 let pid = std::fs::read_to_string(containers.join(&id).join(file));
                 let pid = pid
                     .ok()

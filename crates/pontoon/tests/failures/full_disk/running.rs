@@ -33,17 +33,17 @@ const ENGINE: &[Writer] = &[
                 --log-opt compress=true busybox sleep 1d
             ln -s /proc/$(docker inspect -f {{.State.Pid}} chatty)/fd/1 $D.out
             docker inspect -f {{.Id}} chatty >$D.id
-            fallocate -n -l 1m $D/containers/$(cat $D.id)/container.log",
+            fallocate -n -l 1m $(docker inspect -f {{.LogPath}} chatty)",
         during: "for i in 1 2 3; do seq 300 >$D.out; sleep 0.2; done",
         after: "seq 300 >$D.out; cd $D/containers/$(cat $D.id); ls -l
-            ls container.log.*[6-9].gz; test $(ls container.log* | wc -l) -le 6",
+            ls *-json.log.2.gz; test $(ls *-json.log* | wc -l) -le 3",
     },
     Writer {
         what: "a forwarder's position",
         before:
             "docker run -d --name sent --log-driver syslog --log-opt syslog-address=unixgram://$D.syslog \
                 busybox sleep 1d >$D.sent
-            fallocate -n -l 4k $D/containers/$(cat $D.sent)/container.log",
+            fallocate -n -l 4k $D/containers/$(cat $D.sent)/output.json",
         during: "echo line >/proc/$(docker inspect -f {{.State.Pid}} sent)/fd/1",
         after: "test -s $D/containers/$(cat $D.sent)/log-position",
     },

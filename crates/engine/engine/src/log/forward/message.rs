@@ -1,4 +1,4 @@
-//! Log messages: lines of output, put together from conmon's records as Docker would divide them.
+//! Log messages: lines of output, put together from the log's records as Docker would divide them.
 
 use engine_types::Result;
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ impl Unfinished {
     pub fn add(&mut self, record: &Line<'_>, messages: &mut Vec<Message>) -> Result<()> {
         let stderr = record.stream == StdStream::Stderr;
         let line = &mut self.0[usize::from(stderr)];
-        line.text.extend_from_slice(record.text);
+        line.text.extend_from_slice(&record.text);
         let mut send = |text, part| {
             messages.push(Message {
                 time: record.time.to_owned(),
@@ -91,7 +91,7 @@ impl Unfinished {
                     time: &time,
                     stream,
                     complete: true,
-                    text: b"",
+                    text: Default::default(),
                 };
                 self.add(&end, messages)?;
             }
@@ -127,7 +127,7 @@ mod tests {
                 time: "2026-01-01T00:00:00.5+00:00",
                 stream,
                 complete,
-                text,
+                text: text.into(),
             };
             unfinished.add(&record, &mut messages).unwrap();
         };

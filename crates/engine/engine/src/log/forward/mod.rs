@@ -1,7 +1,7 @@
 //! Log drivers that send the log to a receiver: `syslog`, `gelf`, `fluentd`, `journald` and plugins.
 //!
 //! ```text
-//!   conmon ─► container.log ─► Forwarder ─► receiver
+//!   monitor ─► output.json ─► Forwarder ─► receiver
 //!                  │               └ log-position: what the receiver has
 //!                  └─► docker logs
 //! ```

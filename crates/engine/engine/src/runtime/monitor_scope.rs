@@ -1,6 +1,6 @@
-//! The scope of systemd that the conmons of all containers share. There they survive `systemctl kill` of the daemon's unit.
+//! The scope of systemd that the monitors of all containers share. There they survive `systemctl kill` of the daemon's unit.
 //!
-//! A `cat` that reads from the daemon keeps the scope while it has no conmon. A shutdown does not stop the scope.
+//! A `cat` that reads from the daemon keeps the scope while it has no monitor. A shutdown does not stop the scope.
 
 use std::io;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ struct Scope {
     groups: Vec<PathBuf>,
 }
 
-/// Moves a conmon into the scope, if systemd manages the host.
+/// Moves a monitor into the scope, if systemd manages the host.
 pub(super) async fn join(pid: i32) -> io::Result<()> {
     if !systemd::is_booted() {
         return Ok(());
@@ -54,7 +54,7 @@ async fn create() -> io::Result<Scope> {
             "--scope",
             "--quiet",
             "--collect",
-            "--description=conmon of Pontoon's containers",
+            "--description=Monitors of Pontoon's containers",
         ])
         .args([
             "-pDefaultDependencies=no",
