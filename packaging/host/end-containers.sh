@@ -22,6 +22,10 @@ if [ -d "$exec_root" ]; then
 	findmnt --list --noheadings --output TARGET | grep -F "$(readlink -m "$data_root/plugins")/" | sort | while read -r place; do
 		{ mount --make-rprivate "$place" && umount --lazy "$place"; } 2>/dev/null || true
 	done
+	# The data root that Docker had before a move shows two directories of ours.
+	awk '$6 ~ /^ro,nosuid,nodev,noexec/ { print $5 }' /proc/self/mountinfo | grep -E '/(volumes|containers)$' | while read -r view; do
+		[ "$(stat -c %d:%i "$view")" != "$(stat -Lc %d:%i "$data_root/${view##*/}")" ] || umount --lazy "$view" || true
+	done
 	for options in "$data_root"/volumes/*/options.json; do
 		umount --lazy "${options%/*}/_data" 2>/dev/null || true
 	done

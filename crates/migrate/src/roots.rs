@@ -46,7 +46,7 @@ impl Roots {
 
     pub fn containers_aside(&self) -> PathBuf {
         let containers = self.docker.join("containers");
-        if is_same_mount(&containers, &self.docker) {
+        if is_same_mount(&containers, &self.docker) || engine::dockers_view::is_view(&containers) {
             self.aside().join("containers")
         } else {
             containers.join("moved-to-pontoon")

@@ -65,7 +65,7 @@ pub fn space_at_docker(from: &Path, container: &Container) -> Result<u64> {
     Ok(counter.0)
 }
 
-/// Docker's current file becomes `to`. The files of `json-file` keep every byte, so log shippers go on where they were.
+/// Docker's current file becomes `to`. The files of `json-file` keep every byte, by which log shippers may know them.
 pub fn to_pontoon(container: &Container, to: &Path) -> Result<()> {
     let mut paths = container.logs()?;
     if let Some(current) = paths.pop_if(|last| container.current_log().as_ref() == Some(last)) {

@@ -123,9 +123,10 @@ pub fn check_return(survey: &mut Survey<'_>) {
     check_none_is_left(survey);
     let roots = survey.roots;
     let path = roots.docker.join("volumes");
-    if path != roots.dockers_volumes() && !path.is_symlink() && !is_empty(&path) {
+    let is_ours = path.is_symlink() || engine::dockers_view::is_view(&path);
+    if path != roots.dockers_volumes() && !is_ours && !is_empty(&path) {
         survey.plan.first.push(format!(
-            "{} has taken the place of the link to Pontoon's volumes: move it away",
+            "{} has taken the place of Pontoon's volumes: move it away",
             path.display()
         ));
     }

@@ -57,7 +57,11 @@ pub fn defaults(options: &Options) -> Result<engine::Defaults> {
     })
 }
 
-pub fn cgroup_parent(options: &Options, warnings: &mut Vec<String>) -> String {
+pub fn cgroup_parent(
+    options: &Options,
+    exec_root: &std::path::Path,
+    warnings: &mut Vec<String>,
+) -> String {
     let mut driver = None;
     for option in options.list("exec-opts") {
         match option.to_lowercase().replace(' ', "").as_str() {
@@ -66,7 +70,7 @@ pub fn cgroup_parent(options: &Options, warnings: &mut Vec<String>) -> String {
             _ => warnings.push(format!("--exec-opt {option} has no effect")),
         }
     }
-    let default = || engine::default_cgroup_parent(driver != Some("cgroupfs")).into();
+    let default = || engine::default_cgroup_parent(driver != Some("cgroupfs"), exec_root).into();
     let parent = options.non_empty("cgroup-parent").unwrap_or_else(default);
     if let Some(driver) = driver
         && (driver == "systemd") != engine::is_systemd_cgroup(&parent)

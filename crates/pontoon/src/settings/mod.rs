@@ -213,9 +213,10 @@ impl Settings {
         if let Some(label) = labels.iter().find(|label| !label.contains('=')) {
             bail!("bad attribute format: {label}");
         }
+        let exec_root = options.path("exec-root", "/run/pontoon");
         Ok(Self {
             data_root,
-            exec_root: options.path("exec-root", "/run/pontoon"),
+            exec_root: exec_root.clone(),
             pidfile: options.path("pidfile", "/run/pontoon.pid"),
             hosts: hosts(options)?,
             swarm_endpoints: swarm_endpoints(options)?,
@@ -258,7 +259,7 @@ impl Settings {
             generic_resources: swarm_node::generic_resources(
                 &options.list("node-generic-resources"),
             )?,
-            cgroup_parent: containers::cgroup_parent(options, &mut warnings),
+            cgroup_parent: containers::cgroup_parent(options, &exec_root, &mut warnings),
             runtimes,
             default_runtime,
             prefers_crun,

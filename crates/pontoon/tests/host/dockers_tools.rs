@@ -40,6 +40,11 @@ fn dockers_root_shows_volumes_and_logs_and_its_removal_deletes_nothing() {
         "one\ntwo"
     );
 
+    machine.ok("ln -s /var/lib/docker/volumes/db/_data /linked");
+    h1.ok("docker volume create -o type=none -o o=bind -o device=/linked linked");
+    h1.ok("docker run --rm -v /linked:/a -v linked:/b busybox touch /a/a /b/b");
+    h1.ok("docker run --rm -v /var/lib/docker/containers:/d busybox sh -ec 'for log in /d/*/*-json.log; do : >>$log; done; ! grep -q /rootfs /proc/mounts'");
+
     // A volume with a mount of its own is there while a container uses it.
     machine.ok("mkdir /share && echo three >/share/rows");
     h1.ok("docker volume create -o type=none -o o=bind -o device=/share share");

@@ -34,8 +34,9 @@ impl Inner {
         std::fs::create_dir_all(&bundle).doing("create the bundle")?;
         set_mode(&bundle, 0o700)?;
         let data = self.data_dir(id);
-        tool_files::describe(&data, id, record)
-            .doing("describe the container for monitoring tools")?;
+        if let Err(error) = tool_files::describe(&data, id, record) {
+            tracing::warn!(id, %error, "monitoring tools may miss this container");
+        }
         self.mount_rootfs(id, record)?;
         overlay::check_writable(&self.rootfs(id)).doing("mount the root file system")?;
         if record.host_config.ipc_mode == "shareable" {

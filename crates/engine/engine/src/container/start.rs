@@ -130,8 +130,8 @@ impl Engine {
         };
         inner.volumes.announce("mount", &container.id, &mounts);
         container.change(|record| record.mounts.clone_from(&mounts));
-        record.mounts = mounts;
-        leave_view(&mut record.mounts);
+        let data_root = inner.config.data_root.clone();
+        record.mounts = blocking(move || Ok(leave_view(mounts, &data_root))).await?;
         // Needed until the container has its own mounts.
         let _sources = inner.open_sources(&container.id, &mut record.mounts)?;
         let host = &record.host_config;

@@ -43,7 +43,7 @@ pub fn open(dockers_root: &Path, data_root: &Path) -> io::Result<()> {
         }
         // The mounts below `containers` are the containers' file systems.
         mount(&ours, &view, name == "volumes")?;
-        VIEWS.lock().push((view, ours));
+        VIEWS.lock().push((disk::resolve(&view), ours));
     }
     Ok(())
 }
@@ -75,9 +75,13 @@ pub(crate) fn has_dockers_data(folder: &Path) -> bool {
     !is_view(folder) && disk::entries(folder).map_or(true, has_folders)
 }
 
-/// The writable path behind one that leads into a view.
+/// The writable path behind one that leads into a view, also through a link.
 pub(crate) fn behind(path: &Path) -> Option<PathBuf> {
-    let views = VIEWS.lock();
+    let views = VIEWS.lock().clone();
+    if views.is_empty() {
+        return None;
+    }
+    let path = disk::resolve(path);
     views.iter().find_map(|(view, ours)| {
         let below = path.strip_prefix(view).ok()?;
         Some(ours.join(below).components().collect())

@@ -14,8 +14,8 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::{OnceCell, watch};
 
 use crate::error::Doing;
-use crate::log::files::{JSON_FILE, OTHER_FILE};
 use crate::log::conmon;
+use crate::log::files::{JSON_FILE, OTHER_FILE};
 
 /// Pause between two reports, so that a container that writes all the time does not keep the daemon busy.
 const PAUSE: Duration = Duration::from_millis(5);

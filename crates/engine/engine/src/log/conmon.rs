@@ -14,6 +14,7 @@ use std::fs::File;
 use std::io::Result;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use disk::Survives;
 use monitor::log_files::{Limits, Listing, directory};
@@ -78,8 +79,9 @@ fn number_current(path: &Path) -> Result<BTreeMap<u64, PathBuf>> {
     files(path)
 }
 
-/// Keeps the log of a running conmon within its limits. Returns how many bytes its file may still grow.
-pub(super) fn rotate(path: &Path, limits: Limits, bundle: &Path) -> Result<u64> {
+/// Keeps the log of a running conmon within its limits. Returns how many bytes its file may still grow. `asked` is the
+/// number of the last file that conmon was asked to leave: a second request would replace a file that has no number yet.
+pub(super) fn rotate(path: &Path, limits: Limits, bundle: &Path, asked: &AtomicU64) -> Result<u64> {
     let directory = directory(path)?;
     directory.lock()?;
     let files = number_current(path)?;
@@ -88,12 +90,14 @@ pub(super) fn rotate(path: &Path, limits: Limits, bundle: &Path) -> Result<u64> 
     }
     let current = current(path);
     let room = limits.max_size.saturating_sub(current.metadata()?.len());
-    if room == 0 {
+    let newest = files.last_key_value().map_or(0, |(number, _)| *number);
+    if room == 0 && asked.load(Ordering::Relaxed) != newest {
         // If conmon could not open the next file, it would exit and end its container.
         let mut options = File::options();
         options.append(true).create(true).mode(0o600);
         options.open(current.with_added_extension("tmp"))?;
         reopen_log(bundle)?;
+        asked.store(newest, Ordering::Relaxed);
     }
     Ok(room)
 }

@@ -148,6 +148,13 @@ impl Cursor {
                 self.position.offset = 0;
                 open.reader.rewind().doing(WHAT)?;
             } else {
+                // On a full disk, the monitor takes the beginning of a record back.
+                if length > 0 {
+                    self.record.clear();
+                    open.reader
+                        .seek(SeekFrom::Start(self.position.offset))
+                        .doing(WHAT)?;
+                }
                 return Ok(None);
             }
         }
@@ -189,7 +196,11 @@ impl Cursor {
 }
 
 /// Opens the first file that has this number or a higher one, on the disk or among those that are held.
-pub(super) fn open_from(files: &LogFiles, held: &VecDeque<HeldFile>, number: u64) -> std::io::Result<Option<LogFile>> {
+pub(super) fn open_from(
+    files: &LogFiles,
+    held: &VecDeque<HeldFile>,
+    number: u64,
+) -> std::io::Result<Option<LogFile>> {
     let next = held.iter().find(|held| held.number >= number);
     if next.is_none_or(|next| next.number > number)
         && let Some(file) = files.open_from(number)?

@@ -18,7 +18,11 @@ const BLOCK: u64 = 64 << 10;
 const WHAT: &str = "read the log";
 
 /// Returns a cursor at the last `lines` lines of the given streams, or at the first one, and the log's present end.
-pub(crate) fn open(files: LogFiles, lines: Option<usize>, streams: (bool, bool)) -> Result<(Cursor, Position)> {
+pub(crate) fn open(
+    files: LogFiles,
+    lines: Option<usize>,
+    streams: (bool, bool),
+) -> Result<(Cursor, Position)> {
     // A fast writer's rotations delete a file within milliseconds.
     let listed = files.list().doing(WHAT)?;
     let numbers = listed.numbers();
@@ -32,7 +36,11 @@ pub(crate) fn open(files: LogFiles, lines: Option<usize>, streams: (bool, bool))
         let file = open_from(&files, &held, *number).doing(WHAT)?;
         Ok(file.filter(|file| file.number == *number))
     });
-    let (start, end) = tail_range(newest_first.filter_map(Result::transpose), lines.unwrap_or(0), streams)?;
+    let (start, end) = tail_range(
+        newest_first.filter_map(Result::transpose),
+        lines.unwrap_or(0),
+        streams,
+    )?;
     let start = lines.map_or(Position::default(), |_| start);
     Ok((Cursor::new(files, start).with_held(held), end))
 }
@@ -159,7 +167,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("log.1"), "t stdout F a\nt stdout F b\n").unwrap();
         std::fs::write(dir.path().join("log"), "").unwrap();
-        let (cursor, end) = open(LogFiles::new(dir.path().join("log")), Some(1), (true, true)).unwrap();
+        let (cursor, end) =
+            open(LogFiles::new(dir.path().join("log")), Some(1), (true, true)).unwrap();
         let at = |offset| Position { file: 1, offset };
         assert_eq!((cursor.position(), end), (at(13), at(26)));
     }

@@ -1,6 +1,8 @@
 //! The daemon's share of a log's rotation. The monitor keeps the log within its limits without it.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use engine_types::{Error, Result};
@@ -27,8 +29,10 @@ pub(crate) async fn compress(files: LogFiles, changes: Changes) {
 
 /// Rotates the log of a container that still has a conmon. Runs until it is dropped.
 pub(crate) async fn rotate(files: LogFiles, changes: Changes, kept: Retention, bundle: PathBuf) {
+    let asked = Arc::new(AtomicU64::new(0));
     repeat(files, changes, move |files| {
-        let room = conmon::rotate(files.path(), kept.limits, &bundle).doing("rotate the log")?;
+        let room =
+            conmon::rotate(files.path(), kept.limits, &bundle, &asked).doing("rotate the log")?;
         Ok(Duration::from_millis(room / FASTEST).clamp(SHORTEST_PAUSE, LONGEST_PAUSE))
     })
     .await;

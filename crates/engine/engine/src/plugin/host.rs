@@ -88,6 +88,8 @@ impl Installed {
 impl PluginHost {
     /// Takes over the plugins that run, and starts the other enabled ones in the background. Their callers wait for them.
     pub async fn start(config: &Config, clients: Arc<Plugins>) -> Result<Self> {
+        // Early, because a process that another thread starts meanwhile would keep the file busy. A start tries again.
+        let _ = crate::runtime::monitor::program();
         let host = Self {
             runtimes: Arc::new(Runtimes::new(config)),
             clients,

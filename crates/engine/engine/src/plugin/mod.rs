@@ -1,4 +1,4 @@
-//! Managed plugins (`docker plugin`): programs with a root file system of their own, which monitor runs like containers.
+//! Managed plugins (`docker plugin`): programs with a root file system of their own, which a monitor runs like containers.
 //!
 //! ```text
 //!   plugin_commands ─┬─► host.rs ─► process.rs ─► spec.rs

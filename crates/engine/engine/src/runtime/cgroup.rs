@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use engine_types::container::HostConfig;
+use engine_types::id;
 
 use super::process::pidfd;
 use super::{signal, systemd};
@@ -28,12 +29,21 @@ fn is_unified(path: &str) -> bool {
 }
 
 /// The parent of containers, unless the user chooses one. With `slice`, a slice if systemd can have one. Monitoring tools
-/// look for `/docker/ID` otherwise. A parent stays as long as containers run in it, and `/pontoon` is that of 0.6.0.
-pub fn default_parent(slice: bool) -> &'static str {
+/// look for `/docker/ID` otherwise. A parent stays as long as our containers run in it, and `/pontoon` is that of 0.6.0.
+pub fn default_parent(slice: bool, exec_root: &Path) -> &'static str {
+    let is_ours = |group: std::fs::DirEntry| {
+        let id = group.file_name().to_string_lossy().into_owned();
+        let bundles = [
+            format!("containers/{id}"),
+            format!("plugins/{}", id::short(&id)),
+        ];
+        id::is_id(&id) && bundles.iter().any(|bundle| exec_root.join(bundle).exists())
+    };
     let is_in_use = |parent: &&str| {
-        let events = unified(parent)
-            .and_then(|group| std::fs::read_to_string(group.join("cgroup.events")).ok());
-        events.is_some_and(|events| events.contains("populated 1"))
+        let folders = hierarchies()
+            .into_iter()
+            .flat_map(|root| root.join(&parent[1..]).read_dir());
+        folders.flatten().flatten().any(is_ours)
     };
     match ["/pontoon", "/docker"].into_iter().find(is_in_use) {
         Some(parent) => parent,

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use engine_types::{Error, Result};
 use monitor::{Options, Report, file};
-use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+use rustix::fs::{Mode, OFlags, openat};
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::pipe;
 
@@ -51,26 +52,39 @@ pub(crate) struct Started {
     bundle: PathBuf,
 }
 
-/// The path of the program. It is a file in memory, because `/run` is often `noexec` and the disk may be full.
-fn program() -> io::Result<String> {
-    static FILE: OnceLock<File> = OnceLock::new();
+/// The path of the program, which is written at the first call.
+pub(crate) fn program() -> io::Result<String> {
+    static FILE: OnceLock<OwnedFd> = OnceLock::new();
     let file = match FILE.get() {
         Some(file) => file,
         None => {
-            let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
-            // Linux 6.3 has added the flag.
-            let created = memfd_create(monitor::NAME, flags | MemfdFlags::EXEC)
-                .or_else(|_| memfd_create(monitor::NAME, flags));
-            let mut file = File::from(created?);
-            file.write_all(PROGRAM)?;
-            fcntl_add_seals(
-                &file,
-                SealFlags::WRITE | SealFlags::GROW | SealFlags::SHRINK,
-            )?;
-            FILE.get_or_init(|| file)
+            let written = write_program()?;
+            FILE.get_or_init(|| written)
         }
     };
     Ok(format!("/proc/self/fd/{}", file.as_raw_fd()))
+}
+
+/// The file is on a tmpfs that is mounted nowhere: `/run` is often `noexec`, the disk may be full, and a hardened host
+/// executes no memfd.
+fn write_program() -> io::Result<OwnedFd> {
+    let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    fsconfig_create(&context)?;
+    let mount = fsmount(
+        &context,
+        FsMountFlags::FSMOUNT_CLOEXEC,
+        MountAttrFlags::empty(),
+    )?;
+    let open = |flags| {
+        openat(
+            &mount,
+            monitor::NAME,
+            flags | OFlags::CLOEXEC,
+            Mode::RUSR | Mode::XUSR,
+        )
+    };
+    File::from(open(OFlags::CREATE | OFlags::WRONLY)?).write_all(PROGRAM)?;
+    Ok(open(OFlags::RDONLY)?)
 }
 
 impl Runtimes {

@@ -102,7 +102,8 @@ pub(crate) fn open(options: &DeviceOptions, used: &UsedStorage) -> Result<Detach
             used.use_path(Path::new(device), !recursive.is_empty())?;
             check_source(Path::new(device))?;
             let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-            rustix::mount::open_tree(CWD, device, flags | recursive).doing(what())?
+            let source = dockers_view::behind(Path::new(device)).unwrap_or(device.into());
+            rustix::mount::open_tree(CWD, source, flags | recursive).doing(what())?
         }
         None => {
             let server = cifs_server(options).filter(|_| !parsed.names_server());

@@ -49,16 +49,23 @@ fn redirect_from(docker: &Path, source: &str, data_root: &Path) -> String {
     source.to_owned()
 }
 
-/// Gives writable binds the paths behind the read-only view, for one start.
-pub(crate) fn leave_view(mounts: &mut [ContainerMount]) {
-    for point in mounts.iter_mut().map(|mount| &mut mount.point) {
+/// Gives writable binds the paths behind the read-only view, for one start. This blocks.
+pub(crate) fn leave_view(mut mounts: Vec<ContainerMount>, data_root: &Path) -> Vec<ContainerMount> {
+    for mount in &mut mounts {
+        let point = &mut mount.point;
         if point.r#type == "bind"
             && point.rw
             && let Some(path) = dockers_view::behind(Path::new(&point.source))
         {
             point.source = path.display().to_string();
+            // It would keep the containers' file systems mounted.
+            mount.non_recursive |= path.starts_with(data_root.join("containers"));
+            if !mount.non_recursive && point.propagation == "rprivate" {
+                "rslave".clone_into(&mut point.propagation);
+            }
         }
     }
+    mounts
 }
 
 #[cfg(test)]
