@@ -33,7 +33,9 @@ pub async fn describe_request(request: Request) -> Result<(Request, Exchange)> {
         request_headers: headers(&parts.headers),
         ..Exchange::default()
     };
-    if let Some(certificates) = client::certificates(&parts.extensions) {
+    let certificates = client::certificates(&parts.extensions).unwrap_or_default();
+    // A client on a Unix socket has none, and must not count as authenticated.
+    if !certificates.is_empty() {
         exchange.user = client::user(&parts.extensions).unwrap_or_default();
         exchange.authentication = "TLS";
         exchange.request_peer_certificates = certificates.iter().map(|c| pem(c)).collect();
