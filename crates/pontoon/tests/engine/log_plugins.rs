@@ -76,7 +76,7 @@ fn a_log_plugin_gets_each_run_of_a_container() {
     let script =
         r#"echo one; echo; head -c 20000 /dev/zero | tr "\0" x; echo; sleep 1; printf oops >&2"#;
     h1.ok(&format!(
-        "docker run --name c1 --log-driver shipper --log-opt url=there -e A=b -l tier=front busybox sh -c '{script}'"
+        "docker run --name c1 --log-driver shipper --log-opt url=there --log-opt cache-max-size=9m -e A=b -l tier=front busybox sh -c '{script}'"
     ));
     eventually_eq(10, 1, || shipper.fifos("StopLogging").len());
     assert_eq!(shipper.fifos("StopLogging"), shipper.fifos("StartLogging"));
@@ -97,6 +97,7 @@ fn a_log_plugin_gets_each_run_of_a_container() {
     let info = &shipper.notes("call", "LogDriver.StartLogging")[0]["Info"];
     let inspect = |field: &str| h1.ok(&format!("docker inspect -f '{{{{.{field}}}}}' c1"));
     for (field, value) in [
+        // Loki's plugin refuses options that it does not know, such as those of the engine's buffer.
         ("Config", json!({"url": "there"})),
         ("ContainerID", json!(inspect("Id"))),
         ("ContainerImageID", json!(inspect("Image"))),

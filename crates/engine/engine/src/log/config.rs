@@ -38,6 +38,10 @@ pub(crate) struct Retention {
     pub compress: bool,
 }
 
+pub(crate) fn is_cache_option(name: &str) -> bool {
+    name.starts_with("cache-") && GENERAL.contains(&name)
+}
+
 pub(crate) fn unknown_driver(driver: &str) -> String {
     format!("logger: no log driver named '{driver}' is registered")
 }

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::error::Doing;
+use crate::log::config::is_cache_option;
 use crate::log::forward::fifo::Fifo;
 use crate::log::forward::message::Message;
 use crate::state::container::Container;
@@ -224,8 +225,11 @@ impl PluginLog {
     fn info(&self) -> LogInfo {
         let record = self.container.record();
         let mut argv = record.argv().into_iter();
+        let mut config = record.host_config.log_config.config.unwrap_or_default();
+        // These limit the engine's buffer, and some plugins refuse options that they do not know.
+        config.retain(|name, _| !is_cache_option(name));
         LogInfo {
-            config: record.host_config.log_config.config.unwrap_or_default(),
+            config,
             container_id: self.container.id.clone(),
             container_name: format!("/{}", record.name),
             container_entrypoint: argv.next().unwrap_or_default(),
