@@ -150,6 +150,7 @@ async fn inspect(
     Path(id): Path<String>,
     params: Params,
 ) -> Reply {
+    api.backend.engine.await_start(&id).await;
     let mut container = api.backend.engine.inspect(&id, params.flag("size")).await?;
     if !version.at_least(45) {
         add_implicit_aliases(&mut container);

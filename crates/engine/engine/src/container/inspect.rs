@@ -1,6 +1,7 @@
 //! `docker inspect`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use engine_types::Result;
 use engine_types::container::{ContainerJSONBase, DriverData, InspectResponse};
@@ -10,7 +11,18 @@ use crate::runtime::apparmor;
 use crate::spec::security::hidden_paths;
 use crate::volume::mount_points;
 
+/// A start that takes longer waits for something else, such as a plugin that hangs.
+const START_WAIT: Duration = Duration::from_secs(10);
+
 impl Engine {
+    /// Waits for a start that is under way. Plugins and other programs see a container on its network, inspect it once, and
+    /// expect its process.
+    pub async fn await_start(&self, id: &str) {
+        if let Ok(container) = self.inner.containers.find(id) {
+            let _ = tokio::time::timeout(START_WAIT, container.starting.read()).await;
+        }
+    }
+
     pub async fn inspect(&self, id: &str, size: bool) -> Result<InspectResponse> {
         let inner = &self.inner;
         let container = inner.containers.find(id)?;

@@ -63,6 +63,7 @@ impl Engine {
 
     /// Starts a container. The caller holds [`Container::lock_lifecycle`].
     pub(crate) async fn start_locked(&self, container: &Arc<Container>) -> Result<()> {
+        let _starting = container.starting.write().await;
         let begin = Instant::now();
         match self.start_process(container).await {
             Ok((process, started_at)) => {

@@ -22,6 +22,8 @@ pub(crate) struct Container {
     lifecycle: Arc<tokio::sync::Mutex<()>>,
     /// Shared by each `docker restart`, from its stop to its start.
     pub restarting: tokio::sync::RwLock<()>,
+    /// Locked for writing during a start.
+    pub starting: tokio::sync::RwLock<()>,
     /// The running process, if there is one.
     pub process: Mutex<Option<Arc<Process>>>,
     pub phase: watch::Sender<Phase>,
@@ -89,6 +91,7 @@ impl Container {
             is_deleted: AtomicBool::new(false),
             lifecycle: Arc::default(),
             restarting: tokio::sync::RwLock::default(),
+            starting: tokio::sync::RwLock::default(),
             process: Mutex::new(None),
             phase: watch::Sender::new(phase),
             waiting_clients: Mutex::new(Vec::new()),
