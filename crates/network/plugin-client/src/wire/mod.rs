@@ -4,8 +4,8 @@ pub mod ipam;
 pub mod network;
 
 use engine_types::GoJson;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The content type with our protocol version. Peers with version 1.0 or 1.1 accept it, too.
@@ -32,10 +32,12 @@ struct Refusal {
     error: String,
 }
 
-/// Parses the body of an answer with status 200. Like Go's decoder, it ignores what follows the JSON value.
+/// Parses the body of an answer with status 200. Like Go's decoder, it ignores what follows the JSON value, and takes `null` for
+/// an empty answer.
 pub fn parse_answer<T: DeserializeOwned>(body: &[u8]) -> Result<T, AnswerError> {
     let invalid = |e: serde_json::Error| AnswerError::Invalid(e.to_string());
-    let object = first_object(body).map_err(invalid)?;
+    let is_null = body.trim_ascii() == b"null";
+    let object = first_object(if is_null { b"{}" } else { body }).map_err(invalid)?;
     let refusal = Refusal::deserialize(GoJson(&object)).map_err(invalid)?;
     match [refusal.err, refusal.error]
         .into_iter()
@@ -83,8 +85,8 @@ pub struct Manifest {
     pub implements: Vec<String>,
 }
 
-/// An answer without content.
-#[derive(Debug, Default, Deserialize)]
+/// A message without content.
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Empty {}
 
 #[cfg(test)]
@@ -100,6 +102,7 @@ mod tests {
         );
         assert_eq!(read("{\"Implements\":null}\n"), Ok(vec![]));
         assert_eq!(read("{} trailing"), Ok(vec![]));
+        assert_eq!(read("null\n"), Ok(vec![]));
         assert_eq!(
             read(r#"{"Err":"no\nwater"}"#),
             Err(AnswerError::Refused("no water".into()))
