@@ -26,6 +26,18 @@ pub enum FakeAnswer {
     Close,
 }
 
+impl FakeAnswer {
+    /// An answer with another status than 200.
+    pub fn status(code: u16, body: &str) -> Self {
+        let length = body.len();
+        let head = format!("HTTP/1.1 {code} No\r\nConnection: close\r\nContent-Length: {length}");
+        Self::Raw(format!("{head}\r\n\r\n{body}").into_bytes())
+    }
+}
+
+/// Gets a call's method and body, and a function that does the plugin's usual work and returns its answer.
+type Interceptor = dyn Fn(&str, &Value, &dyn Fn() -> Value) -> FakeAnswer + Send + Sync;
+
 pub struct Plugin {
     pub name: String,
     socket: PathBuf,
@@ -38,6 +50,7 @@ struct Inner {
     next: AtomicU32,
     calls: Mutex<Vec<(String, Value)>>,
     fake_answers: Mutex<BTreeMap<String, FakeAnswer>>,
+    interceptor: OnceLock<Box<Interceptor>>,
     /// The hosts that a global driver joins its bridges with, by VXLAN.
     peers: OnceLock<Vec<Host>>,
 }
@@ -85,6 +98,7 @@ impl Plugin {
             next: AtomicU32::new(2),
             calls: Mutex::default(),
             fake_answers: Mutex::default(),
+            interceptor: OnceLock::new(),
             peers: OnceLock::new(),
         });
         let server = inner.clone();
@@ -134,6 +148,14 @@ impl Plugin {
     pub fn fake(&self, method: &str, answer: FakeAnswer) {
         let mut fake_answers = self.inner.fake_answers.lock().unwrap();
         fake_answers.insert(method.into(), answer);
+    }
+
+    /// Lets an [`Interceptor`] answer all calls that have no fake answer.
+    pub fn intercept(
+        &self,
+        answer: impl Fn(&str, &Value, &dyn Fn() -> Value) -> FakeAnswer + Send + Sync + 'static,
+    ) {
+        assert!(self.inner.interceptor.set(Box::new(answer)).is_ok());
     }
 
     /// Ends all fake answers.
@@ -187,8 +209,10 @@ impl Inner {
                 .unwrap()
                 .push((method.clone(), body.clone()));
             let fake = self.fake_answers.lock().unwrap().get(&method).cloned();
-            let text = match fake {
-                None => self.answer(&method, &body).to_string(),
+            let usual = || self.answer(&method, &body);
+            let intercepted = || Some(self.interceptor.get()?(&method, &body, &usual));
+            let text = match fake.or_else(intercepted) {
+                None => usual().to_string(),
                 Some(FakeAnswer::Json(value)) => value.to_string(),
                 Some(FakeAnswer::Raw(bytes)) => {
                     let _ = stream.write_all(&bytes);
