@@ -181,7 +181,7 @@ pub async fn pontoons(roots: &Roots) -> Result<Inventory> {
 
 pub fn pontoons_volumes(roots: &Roots) -> Result<Vec<Volume>> {
     let mut volumes = Vec::new();
-    for (name, dir) in docker::entries(&roots.volumes())? {
+    for (folder, dir) in docker::entries(&roots.volumes())? {
         let driver = if exists(&dir.join("_data")) {
             Some("local".to_owned())
         } else {
@@ -190,7 +190,7 @@ pub fn pontoons_volumes(roots: &Roots) -> Result<Vec<Volume>> {
                 .with_context(|| format!("cannot read {}", file.display()))?
         };
         if let Some(driver) = driver
-            && !name.starts_with('.')
+            && let Some(name) = offline::volume_name(&folder)
         {
             volumes.push(Volume {
                 name,

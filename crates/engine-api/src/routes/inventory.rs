@@ -23,8 +23,8 @@ use crate::params::Params;
 use crate::reply::{Reply, ok};
 use crate::routing::get;
 
-/// How long plugins are asked for volumes that are new to this node. A silent one must not make the whole node look absent.
-const PLUGIN_SEARCH: Duration = Duration::from_secs(3);
+/// How long a manager's question waits for volume plugins. A silent one must not make the whole node look absent.
+pub(super) const PLUGIN_SEARCH: Duration = Duration::from_secs(3);
 
 pub fn routes() -> Router<Api> {
     Router::new().route("/pontoon/inventory", get(inventory))

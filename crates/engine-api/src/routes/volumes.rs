@@ -4,7 +4,9 @@ use axum::Router;
 use axum::extract::{Extension, Path, State};
 use engine_types::Error;
 use engine_types::volume::CreateRequest;
+use swarm_node::Asker;
 
+use super::inventory::PLUGIN_SEARCH;
 use crate::backend::Api;
 use crate::body::Json;
 use crate::params::Params;
@@ -18,13 +20,18 @@ pub fn routes() -> Router<Api> {
         .route("/volumes/create", post(create))
         .route("/volumes/prune", post(prune))
         .route(
-            "/volumes/{name}",
+            "/volumes/{*name}",
             get(inspect).merge(put(update)).merge(delete(remove)),
         )
 }
 
-async fn list(State(api): State<Api>, params: Params) -> Reply {
-    ok(&api.backend.engine.volumes(&params.filters()?).await?)
+async fn list(State(api): State<Api>, manager: Option<Extension<Asker>>, params: Params) -> Reply {
+    let engine = &api.backend.engine;
+    let filters = params.filters()?;
+    if manager.is_some() {
+        return ok(&engine.volumes_within(&filters, PLUGIN_SEARCH).await?);
+    }
+    ok(&engine.volumes(&filters).await?)
 }
 
 async fn create(State(api): State<Api>, Json(request): Json<CreateRequest>) -> Reply {

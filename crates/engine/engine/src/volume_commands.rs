@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::Duration;
 
 use engine_types::volume::{CreateRequest, ListResponse, PruneReport, Volume};
 use engine_types::{Error, Filters, Result};
@@ -12,7 +13,8 @@ use crate::files::directory::has_entries;
 use crate::files::tree;
 use crate::model::mount::ContainerMount;
 use crate::volume::bind_disks;
-use crate::volume::store::{ANONYMOUS, LOCAL, Listing, check};
+use crate::volume::names::check;
+use crate::volume::store::{ANONYMOUS, LOCAL, Listing};
 
 impl Inner {
     /// Ids of the containers that have a volume or are being created with it.
@@ -112,10 +114,19 @@ impl Engine {
 
     /// The volumes, with a warning for each volume or plugin that is left out.
     pub async fn volumes(&self, filters: &Filters) -> Result<ListResponse> {
+        self.volumes_within(filters, Duration::MAX).await
+    }
+
+    /// Like [`Self::volumes`], but also leaves out the plugins that take longer than `patience`.
+    pub async fn volumes_within(
+        &self,
+        filters: &Filters,
+        patience: Duration,
+    ) -> Result<ListResponse> {
         filters.validate(&["dangling", "driver", "label", "name"])?;
         let dangling = filters.boolean("dangling")?;
         let names = filters.patterns("name")?;
-        let Listing { volumes, warnings } = self.inner.volumes.all().await?;
+        let Listing { volumes, warnings } = self.inner.volumes.all(patience).await?;
         let users = dangling.map_or_default(|_| self.inner.volume_user_counts());
         let kept = volumes.into_iter().filter(|volume| {
             names.accept(&volume.name)

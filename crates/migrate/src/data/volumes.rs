@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use engine::offline::{
     VOLUME_DRIVER, VOLUME_LABELS, VOLUME_OPTIONS, check_volume_name, forget_volume, remove_dir,
+    volume_folder,
 };
 
 use crate::docker;
@@ -39,9 +40,9 @@ pub fn to_pontoon(roots: &Roots, moving: &Inventory) -> Result<()> {
         if volume.is_local() && !roots.shares_volumes && exists(&dockers.join(name)) {
             transfer(&dockers.join(name), &ours.join(name))?;
         }
-        // Pontoon asks the plugins for volumes with other names.
+        // Pontoon asks the plugins for volumes with longer names.
         if check_volume_name(name).is_ok() {
-            write_metadata(volume, &ours.join(name))?;
+            write_metadata(volume, &ours.join(volume_folder(name)))?;
         }
     }
     // The daemon shows its own volumes there.
@@ -87,7 +88,7 @@ pub fn to_docker(roots: &Roots, staying: &BTreeSet<Key>) -> Result<()> {
             volume.name
         ));
         forget_volume(&roots.pontoon, &volume.name)?;
-        let folder = ours.join(&volume.name);
+        let folder = ours.join(volume_folder(&volume.name));
         if !volume.is_local() {
             // The plugin has the data. Docker would take the description for a local volume.
             remove_dir(&folder);

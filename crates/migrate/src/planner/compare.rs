@@ -43,7 +43,7 @@ pub fn differences(expected: &Inventory, found: &Inventory, is_exact: bool) -> V
             continue;
         };
         let has_labels = volume.labels.is_empty() || volume.labels == other.labels;
-        // Pontoon keeps no record of a plugin's volume with another name.
+        // Pontoon keeps no record of a plugin's volume with a longer name.
         let has_record = check_volume_name(name).is_ok();
         if is_exact && has_record && !(has_labels && volume.options == other.options) {
             // Options may hold passwords.

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use engine_types::{Error, ErrorKind, Result};
+use engine_types::{ErrorKind, Result};
 use ipnet::IpNet;
 use netstate::Mac;
 use tokio::sync::watch;
@@ -58,13 +58,14 @@ pub trait NetworkPlugin: Send + Sync + 'static {
     async fn delete_network(&self, id: &str) -> Result<()>;
     /// Sends the endpoint's addresses. Returns those that the plugin has added.
     async fn create_endpoint(&self, endpoint: &Endpoint, spec: &SandboxSpec) -> Result<Assigned>;
+    /// After an error, the endpoint has not joined, or has left again.
     async fn join(&self, endpoint: &Endpoint, sandbox: &Path, spec: &SandboxSpec)
     -> Result<Answer>;
     /// Tells the plugin that the endpoint gives its sandbox the default route. Returns the ports that the plugin publishes.
     async fn program(&self, endpoint: &Endpoint, spec: &SandboxSpec) -> Result<Vec<Mapping>>;
     async fn revoke(&self, endpoint: &Endpoint) -> Result<()>;
-    /// Lets an endpoint leave its sandbox and deletes it. Returns the errors of all steps.
-    async fn forget(&self, endpoint: &Endpoint) -> Vec<Error>;
+    async fn leave(&self, endpoint: &Endpoint) -> Result<()>;
+    async fn delete_endpoint(&self, endpoint: &Endpoint) -> Result<()>;
 }
 
 /// A node of the swarm.

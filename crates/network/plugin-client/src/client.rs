@@ -36,6 +36,8 @@ const MAX_LIST: usize = 64 << 20;
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A plugin that does not answer within this time is not just slow.
 const HANGING: Duration = Duration::from_secs(8);
+/// Time limit of searches, lists and clean-ups for a plugin that [hangs](Client::hangs).
+pub const WHILE_HANGING: Duration = Duration::from_secs(1);
 
 /// Why a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -102,6 +104,17 @@ impl CallError {
     /// Whether the plugin has understood the call and reported an error.
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Status { .. } | Self::Refused(_))
+    }
+
+    /// Whether the plugin may have done what it was asked to, although the call has failed.
+    pub fn may_have_acted(&self) -> bool {
+        matches!(
+            self,
+            Self::InvalidAnswer { .. }
+                | Self::Timeout { .. }
+                | Self::TooLong { .. }
+                | Self::Interrupted { .. }
+        )
     }
 
     pub fn with_refusal_as(self, kind: engine_types::ErrorKind) -> Error {

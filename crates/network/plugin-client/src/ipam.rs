@@ -9,6 +9,7 @@ use engine_types::{Error, ErrorKind, Result};
 use ipnet::IpNet;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use crate::client::Client;
 use crate::options::MAC;
@@ -29,11 +30,11 @@ pub struct IpamDriver {
 }
 
 impl IpamDriver {
-    /// Asks the driver for its capabilities. Older drivers do not implement the call.
+    /// Asks the driver for its capabilities. Older drivers do not implement the call, and say so in various ways.
     pub async fn start(client: Client) -> Result<Self> {
         let method = "IpamDriver.GetCapabilities";
         let capabilities = match client.call(method, &()).await {
-            Err(error) if error.is_unknown_method() => wire::Capabilities::default(),
+            Err(error) if error.is_refusal() => wire::Capabilities::default(),
             called => called?,
         };
         Ok(Self {
@@ -138,11 +139,7 @@ impl IpamPlugin for IpamDriver {
     }
 
     async fn release_address(&self, pool: &str, address: IpAddr) -> Result<()> {
-        let request = wire::AddressRequest {
-            pool: pool.to_string(),
-            address: address.to_string(),
-            options: Default::default(),
-        };
+        let request = json!({"PoolID": pool, "Address": address});
         let Empty {} = self.call("IpamDriver.ReleaseAddress", &request).await?;
         Ok(())
     }

@@ -3,26 +3,28 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
+use std::time::Instant;
 
 use async_trait::async_trait;
 use cnm::model::SandboxSpec;
 use cnm::model::{Endpoint, Joined, Mapping, Network, Pool, Scope, StaticRoute};
 use cnm::plugin::{Answer, Assigned, NetworkPlugin, Node};
-use engine_types::{Error, ErrorKind, Result};
+use engine_types::{ErrorKind, Result};
 use ipnet::IpNet;
 use netstate::Mac;
 
-use crate::client::{CallError, Client};
+use crate::client::{CallError, Client, WHILE_HANGING};
 use crate::options;
 use crate::wire::network as wire;
 use crate::wire::{Empty, readable};
 
-/// The address spaces of Docker's own IPAM driver.
+/// The address spaces of Docker's own IPAM drivers.
+const NULL_SPACE: &str = "null";
 const LOCAL_SPACE: &str = "LocalDefault";
 const GLOBAL_SPACE: &str = "GlobalDefault";
-/// Maximum length of an interface name. A prefix must leave room for a number.
+/// Maximum length of an interface name. A prefix must leave room for a digit.
 const MAX_NAME: usize = 15;
-const MAX_PREFIX: usize = 11;
+const MAX_PREFIX: usize = MAX_NAME - 1;
 /// Maximum number of routes of one endpoint.
 const MAX_ROUTES: usize = 1024;
 /// Maximum size of the options of a swarm's network. Each task has a copy.
@@ -51,6 +53,17 @@ impl NetworkDriver {
             checks_gateways: answer.gw_alloc_checker,
             client,
         })
+    }
+
+    /// Sends one of the calls that remove an endpoint. A plugin that hangs does not get the full time for each of them.
+    async fn undo(&self, method: &'static str, endpoint: &Endpoint) -> Result<()> {
+        let mut end = self.client.deadline();
+        if self.client.hangs() {
+            end = Instant::now() + WHILE_HANGING;
+        }
+        let request = endpoint_request(endpoint);
+        let Empty {} = self.client.call_until(end, method, &request).await?;
+        Ok(())
     }
 
     /// Ignores the error of a plugin that does not implement the method: older plugins need not.
@@ -192,11 +205,19 @@ impl NetworkPlugin for NetworkDriver {
 
     async fn delete_network(&self, id: &str) -> Result<()> {
         let request = wire::NetworkRequest { network: id.into() };
-        let Empty {} = self
+        match self
             .client
             .call("NetworkDriver.DeleteNetwork", &request)
-            .await?;
-        Ok(())
+            .await
+        {
+            Ok(Empty {}) => Ok(()),
+            // A plugin that has forgotten the network would refuse for ever.
+            Err(error) if error.is_refusal() => {
+                tracing::warn!(plugin = self.client.plugin, network = id, %error, "the plugin has failed to delete a network");
+                Ok(())
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     async fn create_endpoint(&self, endpoint: &Endpoint, spec: &SandboxSpec) -> Result<Assigned> {
@@ -220,21 +241,10 @@ impl NetworkPlugin for NetworkDriver {
             }
             Err(error) => Err(error),
         };
-        if let Err(
-            CallError::InvalidAnswer { .. }
-            | CallError::Timeout { .. }
-            | CallError::TooLong { .. }
-            | CallError::Interrupted { .. },
-        ) = answer
+        if answer.as_ref().is_err_and(CallError::may_have_acted)
+            && let Err(error) = self.delete_endpoint(endpoint).await
         {
-            // The plugin may have created the endpoint anyway.
-            let deleted: std::result::Result<Empty, _> = self
-                .client
-                .call("NetworkDriver.DeleteEndpoint", &endpoint_request(endpoint))
-                .await;
-            if let Err(error) = deleted {
-                tracing::debug!(endpoint = %endpoint.id, %error, "failed to delete an endpoint after its creation failed");
-            }
+            tracing::debug!(endpoint = %endpoint.id, %error, "failed to delete an endpoint after its creation failed");
         }
         Ok(answer?)
     }
@@ -252,8 +262,16 @@ impl NetworkPlugin for NetworkDriver {
             sandbox: sandbox.display().to_string(),
             options: options::sandbox_options(spec),
         };
-        let answer = self.client.call(method, &request).await?;
-        parse_joined(answer).map_err(|why| self.client.invalid_answer(method, &why).into())
+        let called = self.client.call(method, &request).await;
+        let answer = called.and_then(|answer| {
+            parse_joined(answer).map_err(|why| self.client.invalid_answer(method, &why))
+        });
+        if answer.as_ref().is_err_and(CallError::may_have_acted)
+            && let Err(error) = self.leave(endpoint).await
+        {
+            tracing::debug!(endpoint = %endpoint.id, %error, "failed to undo a failed join");
+        }
+        Ok(answer?)
     }
 
     async fn program(&self, endpoint: &Endpoint, spec: &SandboxSpec) -> Result<Vec<Mapping>> {
@@ -291,23 +309,20 @@ impl NetworkPlugin for NetworkDriver {
         Self::optional(self.client.call(method, &endpoint_request(endpoint)).await)
     }
 
-    async fn forget(&self, endpoint: &Endpoint) -> Vec<Error> {
-        let end = self.client.deadline();
-        let mut failed = Vec::new();
-        for method in ["NetworkDriver.Leave", "NetworkDriver.DeleteEndpoint"] {
-            let called: std::result::Result<Empty, CallError> = self
-                .client
-                .call_until(end, method, &endpoint_request(endpoint))
-                .await;
-            failed.extend(called.err().map(Error::from));
-        }
-        failed
+    async fn leave(&self, endpoint: &Endpoint) -> Result<()> {
+        self.undo("NetworkDriver.Leave", endpoint).await
+    }
+
+    async fn delete_endpoint(&self, endpoint: &Endpoint) -> Result<()> {
+        self.undo("NetworkDriver.DeleteEndpoint", endpoint).await
     }
 }
 
 /// Returns a network's address pools for the driver. Without IPAM, the pool contains all addresses.
 fn pools(network: &Network, v6: bool) -> Vec<wire::IpamData> {
     let space = match (network.address_space.as_str(), network.scope) {
+        ("", _) if network.ipam.driver == "null" => NULL_SPACE,
+        ("", Scope::Local) if network.has_ipam_plugin() => "",
         ("", Scope::Local) => LOCAL_SPACE,
         ("", _) => GLOBAL_SPACE,
         (space, _) => space,
@@ -404,7 +419,7 @@ pub fn parse_joined(answer: wire::Joined) -> std::result::Result<Answer, String>
             gateways,
             routes: routes.collect::<std::result::Result<_, _>>()?,
             no_gateway: answer.no_gateway,
-            ports: Vec::new(),
+            ..Joined::default()
         },
         prefix,
     })

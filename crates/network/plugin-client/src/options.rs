@@ -2,12 +2,14 @@
 
 pub use cnm::model::option::{ENABLE_IPV4, ENABLE_IPV6};
 use cnm::model::{Endpoint, Mapping, Network, SandboxSpec};
+use engine_types::Base64;
 use serde_json::{Map, Value, json};
 
 use crate::wire::network::{PortBinding, TransportPort};
 
 pub const GENERIC: &str = "com.docker.network.generic";
 pub const INTERNAL: &str = "com.docker.network.internal";
+const DNS_SERVERS: &str = "com.docker.network.endpoint.dnsservers";
 const EXPOSED: &str = "com.docker.network.endpoint.exposedports";
 pub const PORTMAP: &str = "com.docker.network.portmap";
 
@@ -27,16 +29,28 @@ pub fn network_options(network: &Network) -> Map<String, Value> {
     options
 }
 
-/// Returns the ports, and the endpoint's own options (`--driver-opt`).
+/// Returns the ports, the name servers, and the endpoint's own options (`--mac-address`, `--driver-opt`).
 pub fn endpoint_options(endpoint: &Endpoint, spec: &SandboxSpec) -> Map<String, Value> {
     let mut options = sandbox_options(spec);
+    if !spec.dns.is_empty() {
+        options.insert(DNS_SERVERS.into(), json!(spec.dns));
+    }
+    if let Some(mac) = endpoint.settings.mac_address.get() {
+        options.insert(MAC.into(), json!(Base64(mac.0.to_vec())));
+    }
     let own = endpoint.settings.driver_opts.iter().flatten();
     options.extend(own.map(|(key, value)| (key.clone(), value.as_str().into())));
     options
 }
 
 pub fn sandbox_options(spec: &SandboxSpec) -> Map<String, Value> {
-    let (mut exposed, mut map) = (Vec::new(), Vec::new());
+    let mut exposed = Vec::new();
+    for (protocol, first, last) in &spec.exposed {
+        if let Some(proto) = protocol_number(protocol) {
+            exposed.extend((*first..=*last).map(|port| TransportPort { proto, port }));
+        }
+    }
+    let mut map = Vec::new();
     for entry in &spec.ports {
         let Some(proto) = protocol_number(&entry.protocol) else {
             continue;
@@ -44,7 +58,6 @@ pub fn sandbox_options(spec: &SandboxSpec) -> Map<String, Value> {
         let (first, last) = entry.host.unwrap_or_default();
         for i in 0..entry.count {
             let port = entry.target.saturating_add(i);
-            exposed.push(TransportPort { proto, port });
             // Ports in a range are bound one to one. A single port may have a range of host ports to choose from.
             map.push(PortBinding {
                 protocol: proto,

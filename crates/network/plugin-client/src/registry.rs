@@ -1,6 +1,8 @@
 //! The plugins of this host. They are found by name and activated when they are first needed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +17,14 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::address::Address;
-use crate::client::{CallError, Client, DEFAULT_TIMEOUT};
+use crate::client::{CallError, Client, DEFAULT_TIMEOUT, WHILE_HANGING};
 use crate::discovery::{PluginSpec, SocketId, find, names};
 use crate::ipam::IpamDriver;
 use crate::log::LogDriver;
 use crate::managed::{Kind, Managed, State};
 use crate::network::NetworkDriver;
 use crate::tls::TlsConfig;
-use crate::volume::{VolumeDriver, WHILE_HANGING};
+use crate::volume::VolumeDriver;
 use crate::wire::Manifest;
 
 /// Docker's plugin directories. The first is for sockets, the others are for specification files.
@@ -91,6 +93,17 @@ impl Plugins {
             active: Mutex::default(),
             silent: Mutex::default(),
             activating: Mutex::default(),
+        }
+    }
+
+    /// Creates the directory for sockets, as dockerd does at each start. Plugins mount it, or `/run/docker`, and a boot empties
+    /// `/run`.
+    pub fn create_socket_dir(&self) {
+        let Some(dir) = self.dirs.first() else {
+            return;
+        };
+        if let Err(error) = DirBuilder::new().recursive(true).mode(0o700).create(dir) {
+            tracing::warn!(dir = %dir.display(), %error, "cannot create the directory for plugins' sockets");
         }
     }
 
@@ -353,35 +366,36 @@ impl Plugins {
         self.get(name, Kind::Volume).await.map(volume_driver)
     }
 
-    /// The volume drivers of all plugins, by name. An error for a plugin that is not ready within a few seconds.
-    pub async fn volume_drivers(&self) -> Result<Vec<(String, Result<VolumeDriver>)>> {
+    /// The names of the plugins that may have volumes. Asks none of them.
+    pub fn volume_candidates(&self) -> Result<Vec<String>> {
         let on_host =
             names(&self.dirs).map_err(|why| Error::system(why).context("look for plugins"))?;
-        let on_host = on_host.into_iter().map(async |name| {
-            let Some(plugin) = self.scan(&name).await else {
-                // A plugin that has ended still has its volumes.
-                let known = self.active.lock().get(&name).cloned()?;
-                let error = Error::system(format!("plugin {name:?} is not running"));
-                return known
-                    .kinds
-                    .contains(&Kind::Volume)
-                    .then_some((name, Err(error)));
-            };
-            let known = self.active.lock().get(&name).cloned();
-            let is_other = known.is_some_and(|known| !known.kinds.contains(&Kind::Volume));
-            (!is_other).then(|| (name, plugin.map(volume_driver)))
-        });
-        let mut managed = Vec::from_iter(self.managed.borrow().values().cloned());
-        managed.retain(|plugin| {
-            plugin.state != State::Disabled && plugin.kinds.contains(&Kind::Volume)
-        });
-        let managed = managed.into_iter().map(async |plugin| {
-            let driver = tokio::time::timeout(SCAN, self.volume_driver(&plugin.name)).await;
-            let driver = driver.unwrap_or_else(|_| Err(no_answer(&plugin.name)));
-            Some((plugin.name, driver))
-        });
-        let (managed, on_host) = tokio::join!(join_all(managed), join_all(on_host));
-        Ok(managed.into_iter().chain(on_host).flatten().collect())
+        let mut candidates = Vec::new();
+        for plugin in self.managed.borrow().values() {
+            if plugin.state != State::Disabled && plugin.kinds.contains(&Kind::Volume) {
+                candidates.push(plugin.name.clone());
+            }
+        }
+        candidates.extend(on_host);
+        Ok(candidates)
+    }
+
+    /// Returns the driver of one of the [`Self::volume_candidates`], or `None` if it is something else. Fails if the plugin is not
+    /// ready within a few seconds.
+    pub async fn candidates_driver(&self, name: &str) -> Result<Option<VolumeDriver>> {
+        if self.managed(name).is_some_and(|plugin| plugin.name == name) {
+            let driver = tokio::time::timeout(SCAN, self.volume_driver(name)).await;
+            return driver.map_err(|_| no_answer(name))?.map(Some);
+        }
+        let scanned = self.scan(name).await;
+        let known = self.active.lock().get(name).cloned();
+        let has_volumes = known.map(|known| known.kinds.contains(&Kind::Volume));
+        match (scanned, has_volumes) {
+            (_, Some(false)) | (None, None) => Ok(None),
+            (Some(plugin), _) => Ok(Some(volume_driver(plugin?))),
+            // A plugin that has ended still has its volumes.
+            (None, Some(true)) => Err(Error::system(format!("plugin {name:?} is not running"))),
+        }
     }
 }
 

@@ -1,4 +1,6 @@
 //! Volume drivers in other programs.
+//!
+//! A call without arguments has the body `{}`, because plugins with older versions of Go's helpers refuse an empty one.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,7 +10,7 @@ use engine_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::client::{CallError, Client, DEFAULT_TIMEOUT};
+use crate::client::{CallError, Client, DEFAULT_TIMEOUT, WHILE_HANGING};
 use crate::managed::Files;
 use crate::requester::unless_gone;
 use crate::share::LIST_METHOD;
@@ -20,8 +22,6 @@ const LIST: Duration = Duration::from_secs(5);
 const SEARCH: Duration = Duration::from_secs(10);
 /// Time limit for a managed plugin to create or mount a volume, as with Docker.
 const ATTACH: Duration = Duration::from_secs(120);
-/// Time limit of searches and lists for a plugin that [hangs](Client::hangs).
-pub(crate) const WHILE_HANGING: Duration = Duration::from_secs(1);
 
 /// Calls the volume driver of one plugin.
 #[derive(Clone, Debug)]
@@ -78,13 +78,16 @@ impl VolumeDriver {
         Ok(())
     }
 
-    /// Mounts a volume for `user`, and returns where it is among the plugin's [`Self::files`].
-    pub async fn mount(&self, name: &str, user: &str) -> Result<PathBuf> {
+    /// Mounts a volume, and returns where it is among the plugin's [`Self::files`]. No two mounts may have the same `id`,
+    /// because many plugins name the mount point after it.
+    pub async fn mount(&self, name: &str, id: &str) -> Result<PathBuf> {
         let method = "VolumeDriver.Mount";
-        let request = json!({"Name": name, "ID": user});
+        let request = json!({"Name": name, "ID": id});
         let Answer { mountpoint, .. } = self.patient().call(method, &request).await?;
         let path = PathBuf::from(&mountpoint);
         if !path.is_absolute() {
+            // The plugin counts this mount.
+            self.unmount(name, id).await?;
             let why = format!("mount point {mountpoint:?} is not an absolute path");
             return Err(self.client.invalid_answer(method, &why).into());
         }
@@ -92,8 +95,8 @@ impl VolumeDriver {
     }
 
     /// Fails only if the plugin has not got the call. Plugins count their mounts, so no other call may be repeated.
-    pub async fn unmount(&self, name: &str, user: &str) -> Result<()> {
-        let request = json!({"Name": name, "ID": user});
+    pub async fn unmount(&self, name: &str, id: &str) -> Result<()> {
+        let request = json!({"Name": name, "ID": id});
         match self.client.call("VolumeDriver.Unmount", &request).await {
             Err(error @ (CallError::Unreachable { .. } | CallError::Busy { .. })) => {
                 Err(error.into())
@@ -154,10 +157,10 @@ impl VolumeDriver {
             Err(error) if error.is_refusal() => {
                 let plugin = &self.client.plugin;
                 let failed = format!("get {name}: plugin {plugin:?} may have this volume: {error}");
-                let listed = self.ask(LIST_METHOD, &()).await;
+                let listed = volumes_in(self.ask(LIST_METHOD, &Empty {}).await);
                 let listed =
                     listed.map_err(|why| Error::system(format!("{failed}; its list: {why}")))?;
-                if listed.volumes.iter().any(|volume| volume.name == name) {
+                if listed.iter().any(|volume| volume.name == name) {
                     return Err(Error::system(failed));
                 }
                 return Ok(None);
@@ -177,7 +180,7 @@ impl VolumeDriver {
     /// `local`, or `global` if all hosts with this driver see the same volumes.
     pub async fn scope(&self) -> Result<&'static str> {
         let answer = match self
-            .ask_briefly("VolumeDriver.Capabilities", &(), LIST)
+            .ask_briefly("VolumeDriver.Capabilities", &Empty {}, LIST)
             .await
         {
             Ok(answer) => answer,
@@ -194,7 +197,15 @@ impl VolumeDriver {
     }
 
     pub async fn list(&self) -> Result<Vec<PluginVolume>> {
-        let answer = self.ask_briefly(LIST_METHOD, &(), LIST).await;
-        answer.map(|a: Answer| a.volumes).map_err(Error::from)
+        let answer = self.ask_briefly(LIST_METHOD, &Empty {}, LIST).await;
+        Ok(volumes_in(answer)?)
+    }
+}
+
+/// Reads the answer to `List`. A plugin that lacks the method lists nothing.
+fn volumes_in(answer: Result<Answer, CallError>) -> Result<Vec<PluginVolume>, CallError> {
+    match answer {
+        Err(error) if error.is_unknown_method() => Ok(Vec::new()),
+        answer => Ok(answer?.volumes),
     }
 }

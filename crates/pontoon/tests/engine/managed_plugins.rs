@@ -537,8 +537,7 @@ fn a_dead_plugins_listed_volume_is_not_replaced_and_it_learns_of_unmounts_later(
     ));
     assert_eq!(h1.ok("docker volume ls -q"), "shared");
     run(&h1, "c1", "--volume-driver nas -v v1:/v");
-    let unmounts = || h1.ok(&format!("wc -l <{data}/v1.unmounts"));
-    let before: usize = unmounts().parse().unwrap();
+    let unmounts = || h1.ok(&format!("cat {data}/v1.unmounts | wc -l"));
 
     h1.ok(&format!(
         "touch {data}/broken && kill -9 {}",
@@ -553,7 +552,7 @@ fn a_dead_plugins_listed_volume_is_not_replaced_and_it_learns_of_unmounts_later(
         "plugin \"nas:latest\" is not running",
     );
     h1.ok(&format!("docker rm -f c1 && rm {data}/broken"));
-    eventually_eq(90, (before + 1).to_string(), unmounts);
+    eventually_eq(90, "1".to_owned(), unmounts);
     lab.assert_clean();
 }
 
@@ -569,14 +568,13 @@ fn a_stopped_plugin_keeps_its_names_and_learns_of_unmounts_before_a_removal() {
     ));
     assert_eq!(h1.ok("docker volume ls -q"), "shared\nunused");
     run(&h1, "c1", "--volume-driver nas -v v1:/v");
-    let unmounts = || h1.ok(&format!("wc -l <{data}/v1.unmounts"));
-    let before: usize = unmounts().parse().unwrap();
+    let unmounts = || h1.ok(&format!("cat {data}/v1.unmounts | wc -l"));
 
     h1.ok("docker plugin disable -f nas && docker rm -f c1");
     let uses_shared = "docker run --rm -v shared:/v busybox true";
     assert_fails(&h1, uses_shared, "found but disabled");
     h1.ok("docker plugin enable nas && docker volume rm v1");
-    assert_eq!(unmounts(), (before + 1).to_string());
+    assert_eq!(unmounts(), "1");
 
     h1.ok("docker plugin rm -f nas");
     // A name that somebody has asked for stays the plugin's.
@@ -634,5 +632,36 @@ fn the_record_of_a_volume_that_its_plugin_has_lost_is_replaced_or_removed() {
     lose();
     assert_fails(&h1, "docker volume rm v1", "which --force removes");
     h1.ok("docker volume rm -f v1 && docker plugin disable nas");
+    lab.assert_clean();
+}
+
+/// Kathará mounts Docker's folders in `/run`, which a boot empties, and opens the `SandboxKey` of its endpoints.
+#[lab::test(full)]
+fn a_plugin_can_mount_dockers_run_folder_and_sees_the_sandboxes() {
+    if skip_on_docker("dockerd has no --plugin-dir") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    // Other tests use the machine's folder, so one that is missing stands in for it.
+    let sockets = format!("{}/run/docker/plugins", h1.dir().display());
+    start_pontoon(&h1, &["--plugin-dir", &sockets]);
+    h1.import_busybox().unwrap();
+    h1.ok("mkdir -p /run/docker");
+    let mounts = [
+        bind("/usr", "/usr"),
+        bind(&sockets, "/sockets"),
+        bind("/var/run/docker", "/var/run/docker"),
+    ];
+    create(&h1, "lab", &json!({"mounts": mounts}));
+    h1.ok("docker plugin enable lab");
+    run(&h1, "c1", "");
+    let key = inspect(&h1, "c1", "{{.NetworkSettings.SandboxKey}}");
+    let plugin = pid(&h1, &id(&h1, "lab"));
+    assert_eq!(
+        h1.ok(&format!("stat -f -c %T /proc/{plugin}/root{key}")),
+        "nsfs"
+    );
+    h1.ok("docker rm -f c1 && docker plugin rm -f lab");
     lab.assert_clean();
 }

@@ -1,5 +1,6 @@
 //! Volumes of plugins.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::os::unix::net::UnixStream;
 
@@ -7,9 +8,11 @@ use crate::common::container::{inspect, run};
 use crate::common::error_table::error_text;
 use crate::common::plugin::{FakeAnswer, Plugin, plugin_dir};
 use crate::common::{
-    Shell as _, TestLab, footprint, is_docker, skip_on_docker, skip_part_on_docker, wait_until,
+    Shell as _, TestLab, footprint, is_docker, skip_on_docker, skip_part_on_docker, start_pontoon,
+    wait_until,
 };
-use serde_json::json;
+use lab::Host;
+use serde_json::{Value, json};
 
 #[lab::test(full)]
 fn volumes_of_a_plugin() {
@@ -64,12 +67,8 @@ fn volumes_of_a_plugin() {
         .filter(|(method, _)| method.ends_with("ount"))
         .map(|(method, body)| format!("{method} {}", body["ID"]))
         .collect();
-    // Once to fill it from the image, and once to run. Docker 20.10 mounts it only to run.
-    let expected = if is_docker() { 2 } else { 4 };
-    assert_eq!(mounts.len(), expected, "{mounts:?}");
-    for pair in mounts.chunks(2) {
-        assert_eq!(pair[0].replace("Mount", "Unmount"), pair[1]);
-    }
+    assert_eq!(mounts.len(), 2, "{mounts:?}");
+    assert_eq!(mounts[0].replace("Mount", "Unmount"), mounts[1]);
 
     let options = format!("--rm --mount type=volume,src=other,dst=/x,volume-driver={driver}");
     h1.ok(&format!("docker run {options} busybox touch /x/y"));
@@ -100,7 +99,7 @@ fn volumes_of_a_plugin() {
 /// Plugins count their mounts. A repeated call would unmount the volume under another container.
 #[lab::test(full)]
 fn an_unmount_that_got_no_answer_is_not_repeated() {
-    if skip_on_docker("dockerd mounts a volume less often") {
+    if skip_on_docker("dockerd has no --plugin-dir") {
         return;
     }
     let sockets = tempfile::tempdir().unwrap();
@@ -243,5 +242,177 @@ fn volumes_that_cannot_be_listed_are_not_missing() {
         "503"
     );
     h1.ok("docker volume rm --force fine damaged remote");
+    lab.assert_clean();
+}
+
+/// Starts a host with a volume plugin. Returns `None` under dockerd.
+fn host_with_plugin() -> Option<(TestLab, Host, Plugin)> {
+    if skip_on_docker("the test reads Pontoon's folders") {
+        return None;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [host] = lab.hosts();
+    let dir = host.dir().join("plugins");
+    start_pontoon(&host, &[&format!("--plugin-dir={}", dir.display())]);
+    host.import_busybox().unwrap();
+    let plugin = Plugin::start(&host, &dir, "plug");
+    Some((lab, host, plugin))
+}
+
+#[lab::test(quick)]
+fn each_mount_has_an_id_of_its_own_that_outlasts_the_daemon() {
+    let Some((lab, h1, plugin)) = host_with_plugin() else {
+        return;
+    };
+    let points = h1.dir().join("points");
+    std::fs::create_dir(&points).unwrap();
+    // Like many plugins, it mounts at a folder that is named after the id.
+    let folder = points.clone();
+    plugin.intercept(move |method, body, usual| {
+        let point = folder.join(body["ID"].as_str().unwrap_or_default());
+        let mut answer = usual();
+        if method == "VolumeDriver.Mount" {
+            let _ = std::fs::remove_file(&point);
+            std::os::unix::fs::symlink(answer["Mountpoint"].as_str().unwrap(), &point).unwrap();
+            answer = json!({"Mountpoint": point});
+        } else if method == "VolumeDriver.Unmount" {
+            let _ = std::fs::remove_file(&point);
+        }
+        FakeAnswer::Json(answer)
+    });
+    let driver = format!("--network none --volume-driver {}", plugin.name);
+    run(
+        &h1,
+        "c1",
+        &format!("{driver} -v config:/config -v data:/data"),
+    );
+    h1.ok("docker exec c1 touch /config/settings /data/rows");
+    let files = h1.ok(&format!(
+        "cd {}/plugin-volumes && echo */*",
+        h1.dir().display()
+    ));
+    assert_eq!(files, "config/settings data/rows");
+    h1.ok("docker restart c1");
+    let mounts = plugin.bodies("VolumeDriver.Mount");
+    let ids = BTreeSet::from_iter(mounts.iter().map(|body| body["ID"].to_string()));
+    assert_eq!(ids.len(), 4, "{mounts:?}");
+
+    h1.kill_daemon().unwrap();
+    h1.restart_daemon().unwrap();
+    h1.ok("docker rm -f c1");
+    assert_eq!(points.read_dir().unwrap().count(), 0);
+
+    // Release 0.6.0 stored no id, and sent the container's.
+    let id = run(&h1, "c2", &format!("{driver} -v data:/data"));
+    h1.stop_daemon().unwrap();
+    std::fs::remove_dir_all(h1.dir().join(format!("data/containers/{id}/mount-ids"))).unwrap();
+    h1.start_daemon().unwrap();
+    plugin.calls();
+    h1.ok("docker rm -f c2");
+    assert_eq!(
+        plugin.bodies("VolumeDriver.Unmount"),
+        [json!({"Name": "data", "ID": id})]
+    );
+    lab.assert_clean();
+}
+
+#[lab::test(quick)]
+fn a_plugins_volume_can_have_the_name_of_a_share() {
+    let Some((lab, h1, plugin)) = host_with_plugin() else {
+        return;
+    };
+    let folders = || h1.ok(&format!("ls -A {}/data/volumes", h1.dir().display()));
+    for (name, folder) in [("gv0/wiki", "gv0%2Fwiki"), ("x#size=3", "x%23size%3D3")] {
+        let refused = h1.sh(&format!("docker volume create '{name}'")).stderr;
+        assert!(
+            refused.contains("invalid characters for a local volume"),
+            "{refused}"
+        );
+        h1.ok(&format!(
+            "docker volume create -d {} --label a=b '{name}'",
+            plugin.name
+        ));
+        assert_eq!(folders(), folder);
+        h1.ok(&format!(
+            "docker run --rm --network none -v '{name}:/v' busybox touch /v/page"
+        ));
+        assert!(
+            h1.dir()
+                .join("plugin-volumes")
+                .join(name)
+                .join("page")
+                .exists()
+        );
+        assert_eq!(
+            h1.ok(&format!(
+                "docker volume inspect -f {{{{.Labels.a}}}} '{name}'"
+            )),
+            "b"
+        );
+        h1.ok(&format!("docker volume rm '{name}'"));
+        assert_eq!(folders(), "");
+    }
+    // No name leads out of the folder of volumes.
+    h1.ok(&format!(
+        "docker volume create -d {} ../escaped",
+        plugin.name
+    ));
+    assert_eq!(folders(), "%2E.%2Fescaped");
+    assert!(!h1.dir().join("data/escaped").exists());
+    lab.assert_clean();
+}
+
+/// A disk has one user at a time, and an update creates the next container while the last one runs.
+#[lab::test(quick)]
+fn a_new_container_mounts_only_volumes_that_its_image_can_fill() {
+    let Some((lab, h1, plugin)) = host_with_plugin() else {
+        return;
+    };
+    let driver = &plugin.name;
+    h1.ok(&format!("docker create --name c1 --volume-driver {driver} -v disk:/data -v filled:/usr/bin busybox true"));
+    let mounts = plugin.bodies("VolumeDriver.Mount");
+    assert_eq!(
+        Value::from_iter(mounts.iter().map(|body| body["Name"].clone())),
+        json!(["filled"])
+    );
+    assert_eq!(plugin.bodies("VolumeDriver.Unmount"), mounts);
+    assert!(h1.dir().join("plugin-volumes/filled/env").is_symlink());
+    lab.assert_clean();
+}
+
+/// local-persist refuses a call without a body, and netshare answers `null` for a volume that it lacks.
+#[lab::test(quick)]
+fn plugins_with_old_go_helpers_work() {
+    let Some((lab, h1, plugin)) = host_with_plugin() else {
+        return;
+    };
+    plugin.intercept(|method, body, usual| {
+        if method.starts_with("VolumeDriver.") && body.is_null() {
+            return FakeAnswer::status(400, "EOF");
+        }
+        let answer = usual();
+        FakeAnswer::Json(if answer["Err"].is_string() {
+            Value::Null
+        } else {
+            answer
+        })
+    });
+    h1.ok(&format!("docker volume create -d {} rows", plugin.name));
+    assert_eq!(
+        h1.ok("docker volume ls --format '{{.Name}} {{.Scope}}'"),
+        "rows global"
+    );
+
+    // A plugin without `List` does not hold up the volumes of others.
+    plugin.fake(
+        "VolumeDriver.Get",
+        FakeAnswer::status(500, r#"{"Err":"no such volume"}"#),
+    );
+    plugin.fake(
+        "VolumeDriver.List",
+        FakeAnswer::status(404, "404 page not found"),
+    );
+    h1.ok("docker volume create own");
+    assert!(h1.dir().join("data/volumes/own/_data").exists());
     lab.assert_clean();
 }

@@ -797,3 +797,61 @@ fn a_hanging_plugin_does_not_hold_up_the_daemons_start() {
     drop(plugin);
     lab.assert_clean();
 }
+
+/// docker-net-dhcp takes only the IPAM driver `null`, names links after the host's bridge, and reads the API while it is called.
+/// It renews leases in the namespace of the container's process, and gives them back through the link at `Leave`.
+#[lab::test(full)]
+fn a_dhcp_plugin_finds_what_it_expects() {
+    let dir = tempfile::tempdir().unwrap();
+    let (lab, h1) = lab_with_plugins(&dir);
+    let plugin = Plugin::start(&h1, &plugin_dir(&dir), "dhcp");
+    let (note, notes) = std::sync::mpsc::channel();
+    let host = h1.clone();
+    plugin.intercept(move |method, body, usual| {
+        let mut answer = usual();
+        match method {
+            "NetworkDriver.CreateNetwork" => {
+                host.ok("docker network ls");
+                answer = Value::Null;
+            }
+            "NetworkDriver.Join" => {
+                host.ok("docker network inspect office");
+                answer["InterfaceName"]["DstPrefix"] = json!("br-office-lan");
+                let (host, note) = (host.clone(), note.clone());
+                std::thread::spawn(move || note.send(inspect(&host, "c1", "{{.State.Pid}}")));
+                // The container is inspected while it starts.
+                std::thread::sleep(Duration::from_secs(1));
+            }
+            "NetworkDriver.Leave" => {
+                let endpoint = body["EndpointID"].as_str().unwrap();
+                let link = host.ok(&format!("ip -o link show ra{endpoint:.8}"));
+                note.send(link).unwrap();
+            }
+            "NetworkDriver.DeleteNetwork" => answer = json!({"Err": "no such network"}),
+            _ => {}
+        }
+        FakeAnswer::Json(answer)
+    });
+    h1.ok(&format!(
+        "docker network create -d {} --ipam-driver null office",
+        plugin.name
+    ));
+    let created = &plugin.bodies("NetworkDriver.CreateNetwork")[0];
+    assert_eq!(
+        created["IPv4Data"],
+        json!([{"AddressSpace": "null", "Pool": "0.0.0.0/0"}])
+    );
+
+    run(&h1, "c1", "--network office");
+    assert_eq!(notes.recv().unwrap(), inspect(&h1, "c1", "{{.State.Pid}}"));
+    let addresses = h1.ok("docker exec c1 ip -o addr show br-office-lan0");
+    assert!(addresses.contains("10.99.0.2/24"), "{addresses}");
+    h1.ok("docker rm -f c1");
+    let link = notes.recv().unwrap();
+    assert!(
+        link.contains("LOWER_UP") && link.contains("link-netns"),
+        "{link}"
+    );
+    h1.ok("docker network rm office");
+    lab.assert_clean();
+}

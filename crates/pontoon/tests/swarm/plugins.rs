@@ -141,8 +141,6 @@ fn tasks_and_containers_go_where_their_plugins_are() {
         "one"
     );
 
-    // The first listing waits for the silent plugin, and for longer than a manager waits for a node.
-    h2.ok("docker volume ls");
     let all = format!("docker -H {}", endpoint(&h1));
     h1.ok(&format!("{all} volume create -d {name} made"));
     assert!(h2.dir().join("plugin-volumes/made").exists());

@@ -1,6 +1,6 @@
 //! Percent-encodes text for a URL.
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 /// Everything but the unreserved characters of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
@@ -12,6 +12,11 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 /// Encodes one segment of a path, or the value of a query parameter.
 pub fn encode(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
+}
+
+/// Reverses [`encode`]. Returns `None` if the result is not UTF-8.
+pub fn decode(text: &str) -> Option<String> {
+    Some(percent_decode_str(text).decode_utf8().ok()?.into_owned())
 }
 
 /// Encodes a path, and keeps its slashes.

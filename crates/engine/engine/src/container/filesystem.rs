@@ -23,6 +23,7 @@ use crate::spec::user::User;
 use crate::state::container::Container;
 use crate::volume::fill;
 use crate::volume::sources::Sources;
+use crate::volume::store::LOCAL;
 
 impl Inner {
     /// Creates the bundle, and mounts the root file system. Returns the process's user.
@@ -56,6 +57,10 @@ impl Inner {
         }
         let mut copied = record.mounts.clone();
         copied.retain(|m| m.copy_up);
+        if copied.iter().any(|m| m.point.driver != LOCAL) {
+            let (inner, id, record) = (self.clone(), id.to_owned(), record.clone());
+            copied = blocking(move || inner.without_needless_mounts(&id, &record, copied)).await?;
+        }
         self.volumes.mount(id, &mut copied).await?;
         let _locks = self.volumes.lock_for_filling(&copied).await;
         let (inner, id, record) = (self.clone(), id.to_owned(), record.clone());
@@ -91,6 +96,27 @@ impl Inner {
             filled.doing("fill the container's volumes")
         })
         .await
+    }
+
+    /// Leaves out the volumes of plugins for which the image has no folder. A plugin may take a disk from its present user to
+    /// mount it.
+    fn without_needless_mounts(
+        &self,
+        id: &str,
+        record: &Record,
+        mut mounts: Vec<ContainerMount>,
+    ) -> Result<Vec<ContainerMount>> {
+        self.mount_rootfs(id, record)?;
+        let rootfs = self.rootfs(id);
+        let checked = Root::open(&rootfs).map(|root| {
+            mounts.retain(|mounted| {
+                let folder = fill::source(&root, Path::new(&mounted.point.destination));
+                mounted.point.driver == LOCAL || !matches!(folder, Ok(None))
+            });
+        });
+        overlay::unmount(&rootfs).doing("unmount the root file system")?;
+        checked.doing("open the root file system")?;
+        Ok(mounts)
     }
 
     /// Unmounts what is still mounted in the folder of a container that is gone.

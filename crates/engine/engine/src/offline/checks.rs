@@ -14,7 +14,7 @@ use crate::runtime::oci::Runtimes;
 use crate::runtime::programs::init_program;
 use crate::spec::cdi;
 use crate::volume::device;
-pub use crate::volume::store::check as check_volume_name;
+use crate::volume::names::check_local;
 
 /// Checks a container's settings. With the daemon's configuration, also checks that its runtime,
 /// init program and CDI devices are there.
@@ -39,7 +39,7 @@ pub fn check_image(config: &str) -> Result<(), String> {
 
 /// Checks a volume of the driver `local`.
 pub fn check_volume(name: &str, options: &BTreeMap<String, String>) -> Result<()> {
-    check_volume_name(name)?;
+    check_local(name)?;
     device::check(options)
 }
 

@@ -10,9 +10,7 @@ use std::sync::Arc;
 use engine_types::{Error, Result};
 use image_name::Reference;
 
-pub use self::checks::{
-    check_container, check_image, check_volume, check_volume_name, familiar_name,
-};
+pub use self::checks::{check_container, check_image, check_volume, familiar_name};
 pub use self::layers::{Layer, LayerTar, TarPart, has_layer, tar_size};
 use crate::database::{CONTAINERS, IMAGES, REFERENCES, Records, STORE, Write};
 use crate::error::Doing;
@@ -26,6 +24,9 @@ pub use crate::model::mount::{ContainerMount, Submounts};
 pub use crate::model::record::{Record, State};
 pub use crate::plugin::store::{PluginFolder, PluginRecord};
 pub use crate::volume::mount_request::{tmpfs, tmpfs_mount};
+pub use crate::volume::names::{
+    check as check_volume_name, folder_name as volume_folder, volume_name,
+};
 pub use crate::volume::store::{
     DRIVER as VOLUME_DRIVER, LABELS as VOLUME_LABELS, OPTIONS as VOLUME_OPTIONS,
 };

@@ -4,12 +4,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use engine_types::volume::{CreateRequest, Volume};
 use engine_types::{Error, Result};
 
 use super::device::DeviceOptions;
-use super::store::{ANONYMOUS, LOCAL, Labels, Listing, NameLock, Volumes, check};
+use super::names::{check, check_local};
+use super::store::{ANONYMOUS, LOCAL, Labels, Listing, NameLock, Volumes};
 use crate::error::Doing;
 
 impl Volumes {
@@ -63,7 +65,9 @@ impl Volumes {
             None => wanted,
         };
         let mut has_new_options = false;
-        if driver != LOCAL {
+        if driver == LOCAL {
+            check_local(&name)?;
+        } else {
             let created = self.create_in_plugin(&lock, &driver, &options).await;
             has_new_options = created.map_err(failed)? && !options.is_empty();
         }
@@ -110,8 +114,8 @@ impl Volumes {
     }
 
     /// Lists the volumes of all drivers by name. A local volume hides a plugin's of the same name.
-    pub async fn all(self: &Arc<Self>) -> Result<Listing> {
-        let mut others = self.all_of_plugins().await?;
+    pub async fn all(self: &Arc<Self>, patience: Duration) -> Result<Listing> {
+        let mut others = self.all_of_plugins(patience).await?;
         self.on_disk(move |volumes| {
             let mut all = volumes.all_local()?;
             let local = BTreeSet::from_iter(all.volumes.iter().map(|volume| &volume.name));

@@ -20,10 +20,8 @@ pub(crate) fn fill(root: &Root, inside: &Path, to: &Path) -> io::Result<()> {
     if volume.node(Path::new(""))?.names()?.next().is_some() {
         return Ok(());
     }
-    let from = match root.open_at(inside, OFlags::PATH | OFlags::DIRECTORY) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(()),
-        other => Node::new(other?)?,
+    let Some(from) = source(root, inside)? else {
+        return Ok(());
     };
     let mut created = Vec::new();
     let copied = copy_tree(&from, &volume, &mut created);
@@ -37,6 +35,15 @@ pub(crate) fn fill(root: &Root, inside: &Path, to: &Path) -> io::Result<()> {
     copied?;
     // After a power cut, the volume would have empty files for ever.
     disk::sync_file_system(to)
+}
+
+/// Opens the folder `inside` of a container's root, if it has one.
+pub(crate) fn source(root: &Root, inside: &Path) -> io::Result<Option<Node>> {
+    match root.open_at(inside, OFlags::PATH | OFlags::DIRECTORY) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => Ok(None),
+        other => Node::new(other?).map(Some),
+    }
 }
 
 /// Notes in `created` the names that it adds at the top of the volume.

@@ -17,7 +17,8 @@ use crate::volume::dockers_paths::redirect;
 use crate::volume::mount_request::{
     Options, bind_mount, bind_source, destination, image_mount, subpath, tmpfs, tmpfs_mount,
 };
-use crate::volume::store::{LOCAL, Volumes, check};
+use crate::volume::names::check;
+use crate::volume::store::{LOCAL, Volumes};
 use crate::volume::used::{UsedStorage, check_used_folder};
 
 /// The volumes that a new container needs, each with the destination of its mount.
@@ -438,7 +439,7 @@ mod tests {
         check("/tmp:/t:bogus", None);
         check("/tmp:/", None);
         check("/tmp:t", None);
-        check("../x:/t", None);
+        check("server/share:/t", Some(("volume", "/t", true)));
         check("a:b:c:d", None);
         check("/tmp:ro", None);
         check("/tmp:/t:ro,rw", None);

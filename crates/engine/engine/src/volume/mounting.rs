@@ -12,9 +12,10 @@ use plugin_client::requester::unless_gone;
 use retry::Backoff;
 
 use super::device;
+use super::mount_ids::{self, PluginMount};
 use super::path_locks::PathLock;
 use super::store::{LOCAL, Users, Volumes};
-use crate::error::Doing;
+use crate::error::{Doing, blocking};
 use crate::model::mount::ContainerMount;
 
 const UNMOUNT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
@@ -25,9 +26,12 @@ impl Volumes {
     /// `mounted`: plugins have mounted theirs for this container.
     pub fn reserve(&self, user: &str, mounts: &[ContainerMount], mounted: bool) {
         let mut users = self.users.lock();
-        for name in volumes(mounts).into_keys() {
-            let users = users.entry(name).or_default();
-            *users.entry(user.to_owned()).or_default() |= mounted;
+        for (name, driver) in volumes(mounts) {
+            let users = users.entry(name.clone()).or_default();
+            let mount_id = users.entry(user.to_owned()).or_default();
+            if mounted && driver != LOCAL {
+                *mount_id = Some(mount_ids::load(self.data_root(), user, &name));
+            }
         }
     }
 
@@ -137,12 +141,15 @@ impl Volumes {
     async fn mount_in_plugin(&self, user: &str, name: &str, driver: &str) -> Result<PathBuf> {
         let plugin = unless_gone(self.plugins.volume_driver(driver)).await??;
         self.send_owed_unmounts(&plugin, name).await?;
-        let answer = plugin.mount(name, user).await?;
+        let data_root = self.data_root().to_owned();
+        let [container, volume] = [user, name].map(str::to_owned);
+        let id = blocking(move || mount_ids::create(&data_root, &container, &volume)).await?;
+        let answer = plugin.mount(name, &id).await?;
         self.users
             .lock()
             .entry(name.to_owned())
             .or_default()
-            .insert(user.to_owned(), true);
+            .insert(user.to_owned(), Some(id));
         let Some(files) = &plugin.files else {
             return Ok(answer);
         };
@@ -170,50 +177,46 @@ impl Volumes {
     /// Call this before a mount or a removal, which the plugin may otherwise refuse.
     pub(super) async fn send_owed_unmounts(&self, plugin: &VolumeDriver, name: &str) -> Result<()> {
         let owed = self.owed_unmounts.lock().clone();
-        for key in owed.iter().filter(|key| key.ends_with(name)) {
-            let _turn = self.mounting.lock(key).await;
-            let is_owed = self.owed_unmounts.lock().contains(key);
-            if is_owed && let Some(user) = key.parent().and_then(Path::to_str) {
-                plugin.unmount(name, user).await?;
-                self.owed_unmounts.lock().remove(key);
+        for mount in owed.iter().filter(|mount| mount.volume == name) {
+            let _turn = self.mounting.lock(&mount.key()).await;
+            let is_owed = self.owed_unmounts.lock().contains(mount);
+            if is_owed {
+                plugin.unmount(name, &mount.id).await?;
+                self.owed_unmounts.lock().remove(mount);
             }
         }
         Ok(())
     }
 
     /// While the plugin is away, tries again in the background for about an hour.
-    async fn unmount_in_plugin(&self, user: &str, name: &str, driver: &str) {
-        let key = Path::new(user).join(name);
+    async fn unmount_in_plugin(&self, mount: PluginMount, driver: &str) {
+        let key = mount.key();
         let mut turn = self.mounting.lock(&key).await;
-        self.owed_unmounts.lock().insert(key.clone());
+        self.owed_unmounts.lock().insert(mount.clone());
         let plugins = self.plugins.clone();
         let mounting = self.mounting.clone();
         let owed = self.owed_unmounts.clone();
-        let [user, name, driver] = [user, name, driver].map(str::to_owned);
-        let first_attempt = key.clone();
+        let driver = driver.to_owned();
         boxed::spawn(async move {
             let mut backoff = UNMOUNT_BACKOFF;
             for _ in 0..UNMOUNT_ATTEMPTS {
-                if !owed.lock().contains(&key) {
+                if !owed.lock().contains(&mount) {
                     return;
                 }
                 let call = async {
-                    plugins
-                        .volume_driver(&driver)
-                        .await?
-                        .unmount(&name, &user)
-                        .await
+                    let plugin = plugins.volume_driver(&driver).await?;
+                    plugin.unmount(&mount.volume, &mount.id).await
                 };
                 let Err(error) = call.await else { break };
-                tracing::warn!(name, %error, "failed to unmount volume");
+                tracing::warn!(name = mount.volume, %error, "failed to unmount volume");
                 drop(turn);
                 tokio::time::sleep(backoff.pause()).await;
-                turn = mounting.lock(&key).await;
+                turn = mounting.lock(&mount.key()).await;
             }
-            owed.lock().remove(&key);
+            owed.lock().remove(&mount);
         });
         if !self.is_recovering.load(Ordering::Relaxed) {
-            self.mounting.lock(&first_attempt).await;
+            self.mounting.lock(&key).await;
         }
     }
 
@@ -290,17 +293,19 @@ impl Volumes {
     }
 
     async fn unmount_one(&self, user: &str, name: &str, driver: &str) -> Result<()> {
-        let (mounted, is_last) = {
+        let (mount_id, is_last) = {
             let mut all = self.users.lock();
             let users = all.entry(name.to_owned()).or_default();
-            let mounted = users.remove(user) == Some(true);
+            let mount_id = users.remove(user).flatten();
             let is_last = users.is_empty();
             all.retain(|_, users| !users.is_empty());
-            (mounted, is_last)
+            (mount_id, is_last)
         };
         if driver != LOCAL {
-            if mounted {
-                self.unmount_in_plugin(user, name, driver).await;
+            if let Some(id) = mount_id {
+                let volume = name.to_owned();
+                self.unmount_in_plugin(PluginMount { volume, id }, driver)
+                    .await;
             }
             return Ok(());
         }

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use engine_types::volume::Volume;
 use engine_types::{Error, ErrorKind, Result, Time};
 use futures_util::future::join_all;
 use plugin_client::requester::unless_gone;
 use plugin_client::{PluginVolume, VolumeDriver};
+use tokio::time::timeout;
 
 use super::device::DeviceOptions;
 use super::store::{Labels, Listing, NameLock, Volumes};
@@ -51,22 +53,34 @@ impl Volumes {
         plugin.remove(name).await
     }
 
-    /// Asks all volume plugins at once. The questions run to their short time limits even if the request ends, because only that
-    /// shows which plugins hang, and later requests hardly wait for those.
+    /// Asks all volume plugins at once, and waits for each as long as `patience`. The questions run to their short time limits even
+    /// if nobody waits, because only that shows which plugins hang, and later requests hardly wait for those.
     async fn ask_all<T: Send + 'static, F: Future<Output = Result<T>> + Send>(
         &self,
-        ask: impl Fn(VolumeDriver) -> F + Send + Sync + 'static,
+        patience: Duration,
+        ask: impl Fn(VolumeDriver) -> F + Clone + Send + 'static,
     ) -> Result<Vec<(String, Result<T>)>> {
-        let plugins = self.plugins.clone();
-        let task = boxed::spawn(async move {
-            let mut questions = Vec::new();
-            for (plugin, driver) in plugins.volume_drivers().await? {
-                let question = driver.map(&ask);
-                questions.push(async move { (plugin, async { question?.await }.await) });
-            }
-            Ok(join_all(questions).await)
-        });
-        unless_gone(task).await?.map_err(Error::system)?
+        let mut questions = Vec::new();
+        for plugin in self.plugins.volume_candidates()? {
+            let plugins = self.plugins.clone();
+            let name = plugin.clone();
+            let ask = ask.clone();
+            let task = boxed::spawn(async move {
+                match plugins.candidates_driver(&name).await? {
+                    Some(driver) => ask(driver).await.map(Some),
+                    None => Ok(None),
+                }
+            });
+            questions.push(async move {
+                let answer = match timeout(patience, task).await {
+                    Ok(ended) => ended.map_err(Error::system).flatten(),
+                    Err(_) => Err(Error::system("it has not answered in time")),
+                };
+                Some((plugin, answer.transpose()?))
+            });
+        }
+        let answers = unless_gone(join_all(questions)).await?;
+        Ok(answers.into_iter().flatten().collect())
     }
 
     /// Finds the plugin that knows a volume of this name. For one that does not answer, its last list counts. If that lacks
@@ -77,7 +91,7 @@ impl Volumes {
             let name = wanted.clone();
             async move { driver.knows(&name).await }
         };
-        let mut answers = self.ask_all(knows).await?;
+        let mut answers = self.ask_all(Duration::MAX, knows).await?;
         let mut lacking = Vec::new();
         let mut doubt = None;
         // A host's plugin that has yet to start after a boot is known only by the volumes that were used here.
@@ -144,12 +158,12 @@ impl Volumes {
     }
 
     /// The volumes of all plugins, and a warning for each plugin that does not answer.
-    pub(super) async fn all_of_plugins(self: &Arc<Self>) -> Result<Listing> {
+    pub(super) async fn all_of_plugins(self: &Arc<Self>, patience: Duration) -> Result<Listing> {
         let mut all = Listing::default();
         let asked = self.listed.lock().now();
         let list =
             |driver: VolumeDriver| async move { Ok((driver.list().await?, driver.scope().await?)) };
-        let lists = self.ask_all(list).await.unwrap_or_else(|error| {
+        let lists = self.ask_all(patience, list).await.unwrap_or_else(|error| {
             all.warnings
                 .push(format!("cannot list the volumes of plugins: {error}"));
             Vec::new()

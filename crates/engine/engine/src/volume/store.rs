@@ -7,7 +7,7 @@
 //! volumes/<name>/driver        instead of _data: the name of the plugin that has the volume
 //! ```
 //!
-//! `used.rs` remembers which volumes were in use. Their users are found in the containers' records.
+//! `names.rs` encodes names that only plugins allow. `used.rs` remembers which volumes were in use. Their users are found in the containers' records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -24,12 +24,13 @@ use plugin_client::requester::unless_gone;
 use super::bind_disks::check_unmounted;
 use super::device::{self, DeviceOptions};
 use super::last_lists::LastLists;
+use super::mount_ids::PluginMount;
+use super::names::{check, check_local, folder_name, volume_name};
 use super::path_locks::{PathLock, PathLocks};
 use super::used::UsedStorage;
 use crate::error::{Doing, blocking};
 use crate::events::Events;
 use crate::files::directory::set_mode;
-use crate::names;
 
 /// Label of volumes without a name from the user.
 pub const ANONYMOUS: &str = "com.docker.volume.anonymous";
@@ -45,9 +46,9 @@ pub const DRIVER: &str = "driver";
 
 pub(crate) type Labels = BTreeMap<String, String>;
 
-/// Who needs a volume at the moment, by volume: ids of containers that are being created, starting or running, and whether the
-/// volume's plugin has mounted it for them. None of it is stored, because it follows from the containers' records.
-pub(crate) type Users = BTreeMap<String, BTreeMap<String, bool>>;
+/// Who needs a volume at the moment, by volume: ids of containers that are being created, starting or running, each with the id of
+/// its mount if a plugin has mounted the volume for it. It is rebuilt from the containers' records.
+pub(crate) type Users = BTreeMap<String, BTreeMap<String, Option<String>>>;
 
 /// The right to create, rename or remove one volume. Each write to a volume's folder needs it, so none can race with a removal.
 #[derive(Clone)]
@@ -93,8 +94,8 @@ pub(crate) struct Volumes {
     /// Volumes that are being filled, and paths of the host whose file server is being checked.
     pub(super) files: PathLocks,
     pub(super) listed: Mutex<LastLists>,
-    /// Mounts, as `<container>/<volume>`, whose plugin was away when they ended.
-    pub(super) owed_unmounts: Arc<Mutex<BTreeSet<PathBuf>>>,
+    /// Mounts whose plugin was away when they ended.
+    pub(super) owed_unmounts: Arc<Mutex<BTreeSet<PluginMount>>>,
     /// The daemon starts, and does not wait for plugins to unmount.
     pub is_recovering: AtomicBool,
 }
@@ -120,7 +121,7 @@ impl Volumes {
     pub async fn lock_name(&self, name: &str) -> NameLock {
         NameLock {
             name: name.to_owned(),
-            _lock: Arc::new(self.names.lock(name.as_ref()).await),
+            _lock: Arc::new(self.names.lock(&self.folder(name)).await),
         }
     }
 
@@ -158,7 +159,7 @@ impl Volumes {
         let written = self.write_folder(lock, driver, labels, options);
         if written.is_err() && self.driver(name) == Ok(None) {
             // The next volume of this name must not get these labels and options.
-            let folder = self.dir.join(name);
+            let folder = self.folder(name);
             for file in [LABELS, OPTIONS] {
                 let _ = std::fs::remove_file(folder.join(file));
             }
@@ -186,7 +187,7 @@ impl Volumes {
     ) -> Result<()> {
         let name = lock.name();
         let what = format!("create volume {name}");
-        let folder = self.dir.join(name);
+        let folder = self.folder(name);
         disk::create_dirs(&folder, 0o701).doing(&what)?;
         disk::pin_folder(&self.dir).doing(&what)?;
         set_mode(&folder, 0o701)?;
@@ -219,8 +220,12 @@ impl Volumes {
         self.dir.parent().unwrap_or(&self.dir)
     }
 
+    fn folder(&self, name: &str) -> PathBuf {
+        self.dir.join(folder_name(name))
+    }
+
     pub fn data(&self, name: &str) -> PathBuf {
-        self.dir.join(name).join("_data")
+        self.folder(name).join("_data")
     }
 
     /// The driver of a volume that was created here; `None` if there is none.
@@ -228,12 +233,12 @@ impl Volumes {
         if self.is_local(name)? {
             return Ok(Some(LOCAL.to_owned()));
         }
-        let driver = disk::found(std::fs::read_to_string(self.dir.join(name).join(DRIVER)));
+        let driver = disk::found(std::fs::read_to_string(self.folder(name).join(DRIVER)));
         driver.doing(format!("read the driver of volume {name}"))
     }
 
     pub(crate) fn get_local(&self, name: &str) -> Result<Volume> {
-        let folder = std::fs::metadata(self.dir.join(name));
+        let folder = std::fs::metadata(self.folder(name));
         let made = folder.and_then(|metadata| metadata.modified());
         let made = made.ok().and_then(|time| time.try_into().ok());
         let (labels, options) = self.labels_and_options(name)?;
@@ -255,7 +260,7 @@ impl Volumes {
         &self,
         name: &str,
     ) -> Result<(Option<Labels>, Option<Labels>)> {
-        // Plugins may have volumes with other names, which were not created here.
+        // Plugins may have volumes with longer names, which were not created here.
         match check(name) {
             Ok(()) => Ok((self.read(name, LABELS)?, self.read(name, OPTIONS)?)),
             Err(_) => Ok((None, None)),
@@ -264,7 +269,7 @@ impl Volumes {
 
     fn read(&self, name: &str, file: &str) -> Result<Option<BTreeMap<String, String>>> {
         let what = format!("read {file} of volume {name}");
-        let text = disk::found(std::fs::read(self.dir.join(name).join(file))).doing(&what)?;
+        let text = disk::found(std::fs::read(self.folder(name).join(file))).doing(&what)?;
         text.map(|text| serde_json::from_slice(&text).doing(&what))
             .transpose()
     }
@@ -281,7 +286,7 @@ impl Volumes {
     /// Returns the folder that has to be there. The data of a volume with a device is there only while it is mounted.
     pub(super) fn own_folder(&self, name: &str) -> Result<PathBuf> {
         if self.device(name)?.is_some() {
-            return Ok(self.dir.join(name));
+            return Ok(self.folder(name));
         }
         Ok(self.data(name))
     }
@@ -324,19 +329,20 @@ impl Volumes {
         Ok(plugins)
     }
 
+    /// The names of the volumes that have a folder.
     pub(super) fn folders(&self) -> Result<Vec<String>> {
         let entries = disk::entries(&self.dir).doing("list the volumes")?;
         let names = entries
             .iter()
             .flat_map(|entry| entry.file_name().into_string());
-        Ok(names.collect())
+        Ok(names.filter_map(|folder| volume_name(&folder)).collect())
     }
 
     /// Removes all that this host has of a volume.
     pub fn erase(&self, lock: &NameLock, driver: &str, force: bool) -> Result<()> {
         let name = lock.name();
         let what = format!("remove {name}");
-        let folder = self.dir.join(name);
+        let folder = self.folder(name);
         disk::check_root(&folder).doing(&what)?;
         // The next container would get an empty volume in place of the one on the missing disk.
         if driver == LOCAL && !force {
@@ -348,7 +354,7 @@ impl Volumes {
             device::unmount(&data)?;
             std::fs::remove_dir(&data).doing(format!("remove {}", data.display()))?;
         }
-        check_unmounted(&disk::resolve(&self.dir).join(name))
+        check_unmounted(&disk::resolve(&self.dir).join(folder_name(name)))
             .map_err(|error| error.context(&what))?;
         self.used.forget_volume(name)?;
         // The data goes first, so that the labels stay for as long as the volume does. What a link leads to is not ours.
@@ -371,15 +377,16 @@ impl Volumes {
     pub fn rename(&self, from: &NameLock, to: &NameLock) -> Result<()> {
         let name = from.name();
         let new = to.name();
-        check(new)?;
+        check_local(name)?;
+        check_local(new)?;
         let what = format!("rename volume {name}");
         // A disk would go along, and come back over the new volume of this name at the next boot.
-        check_unmounted(&disk::resolve(&self.dir).join(name))
+        check_unmounted(&disk::resolve(&self.dir).join(folder_name(name)))
             .map_err(|error| error.context(&what))?;
         // The kernel refuses to replace another volume, because a volume's folder is never empty.
         disk::rename(
-            &self.dir.join(name),
-            &self.dir.join(new),
+            &self.folder(name),
+            &self.folder(new),
             disk::Survives::PowerCut,
         )
         .doing(what)?;
@@ -394,27 +401,4 @@ impl Volumes {
         self.events
             .publish("volume", action, name, attributes, "local");
     }
-}
-
-/// Each volume has a folder of its name.
-const MAX_NAME: usize = 255;
-
-pub fn check(name: &str) -> Result<()> {
-    if name.len() == 1 {
-        return Err(Error::invalid(format!(
-            "create {name}: volume name is too short, names should be at least two alphanumeric characters"
-        )));
-    }
-    if name.len() > MAX_NAME {
-        return Err(Error::invalid(format!(
-            "create {name:.64}…: volume name is too long, the limit is {MAX_NAME} characters"
-        )));
-    }
-    if name.starts_with('/') || names::validate(name).is_err() {
-        return Err(Error::invalid(format!(
-            "create {name}: {name:?} includes invalid characters for a local volume name, only \
-             \"[a-zA-Z0-9][a-zA-Z0-9_.-]\" are allowed. If you intended to pass a host directory, use absolute path"
-        )));
-    }
-    Ok(())
 }

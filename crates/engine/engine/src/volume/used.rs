@@ -17,6 +17,7 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 
 use super::bind_disks::check_mounted;
+use super::names::{check, folder_name};
 use crate::error::Doing;
 
 /// File systems whose contents are not meant to outlast a boot.
@@ -214,7 +215,7 @@ impl UsedStorage {
     /// container, and its record would block the name.
     fn save_volume(&self, name: &str, record: &Path) -> Result<()> {
         let _unchanging = VOLUME_RECORDS.lock();
-        let folder = self.data_root.join("volumes").join(name);
+        let folder = self.data_root.join("volumes").join(folder_name(name));
         if !disk::exists(&folder).doing(format!("look for volume {name}"))? {
             return Ok(());
         }
@@ -257,7 +258,7 @@ impl UsedStorage {
             return Ok(());
         };
         let what = format!("forget volume {name}");
-        let folder = disk::resolve(&self.data_root.join("volumes")).join(name);
+        let folder = disk::resolve(&self.data_root.join("volumes")).join(folder_name(name));
         disk::remove_dir_all(&self.disk_folder(&folder)).doing(&what)?;
         let _unchanging = VOLUME_RECORDS.lock();
         disk::remove_file(&record, Survives::PowerCut).doing(&what)
@@ -277,10 +278,10 @@ impl UsedStorage {
         self.disk_folder(point).join("disk.json")
     }
 
-    /// Returns `None` for a plugin's name that is no file name.
+    /// Returns `None` for a name that no volume of this host can have.
     fn volume_record(&self, name: &str) -> Option<PathBuf> {
-        let is_file_name = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
-        is_file_name.then(|| self.data_root.join("used/volumes").join(name))
+        check(name).ok()?;
+        Some(self.data_root.join("used/volumes").join(folder_name(name)))
     }
 
     fn volume(&self, name: &str) -> Result<Option<(PathBuf, Used)>> {

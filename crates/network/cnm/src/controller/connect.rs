@@ -104,6 +104,8 @@ impl Controller {
                 "cannot disconnect container from host network - container was created in host network mode",
             ));
         }
+        let networks = [network.id.clone()];
+        boxed::future(plugin::announce_leave(context, container_id, &networks)).await;
         let leave = |down: Vec<String>| {
             let id = network.id.clone();
             let scope = TransitionScope {

@@ -203,7 +203,7 @@ async fn allocate_and_install(
         .driver(network)?
         .needs_gateway_address(network, true);
     let skip_gateway = (skips_v4, skips_v6 || !needs_v6);
-    let given = plugin::request_pools(context, network, skip_gateway).await;
+    let given = plugin::request_pools(context, network, &avoid, skip_gateway).await;
     let claimed = given.and_then(|()| context.state().claim_given_pools(network));
     if claimed.is_err() {
         // Nothing was claimed on this host, so a release here could free another network's subnet.

@@ -12,6 +12,7 @@ use super::policy_filter::{hold_maps, keep_filters};
 use super::transition::{TransitionScope, transition};
 use crate::context::Context;
 use crate::model::{Endpoint, Mode, Network, Role, Sandbox, SandboxSpec};
+use crate::plugin;
 use crate::resolv_conf::ResolvConf;
 use crate::sandbox::files::write_files;
 use crate::sandbox::legacy_links::update_links;
@@ -264,6 +265,7 @@ async fn remove_sandbox(context: &Context, container: &str) -> Vec<Error> {
         let endpoints = sandbox.endpoints.iter().filter(|e| !e.is_gateway);
         endpoints.filter_map(known).collect()
     };
+    boxed::future(plugin::announce_leave(context, container, &scope.networks)).await;
     let removed = transition(context, scope, |_, _| Ok(None)).await;
     for (endpoint, network) in endpoints {
         if endpoint.attached {

@@ -60,6 +60,9 @@ pub struct Joined {
     pub no_gateway: bool,
     /// Ports that the plugin publishes.
     pub ports: Vec<Mapping>,
+    /// The plugin has got `Leave`, and the endpoint is about to go.
+    #[serde(skip)]
+    pub has_left: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -2,8 +2,9 @@
 //!
 //! ```text
 //!   CreateEndpoint, Join        before the rows of new endpoints, which follow from the answers
+//!   Revoke, Leave               before a removal, while the interface is still in the sandbox
 //!   Revoke, Program             after the rows, if another endpoint gives the default route now
-//!   Leave, DeleteEndpoint       after the rows of removed endpoints are gone and the interface is back on the host
+//!   DeleteEndpoint              after the rows of removed endpoints are gone and the interface is back on the host
 //! ```
 
 use std::net::IpAddr;
@@ -44,7 +45,7 @@ pub(crate) async fn join_new(
     context.store_sandbox(container)?;
     for (endpoint, network) in new {
         if let Some(plugin) = network_plugin(context, &network).await? {
-            join(context, &sandbox, endpoint, plugin).await?;
+            join(context, &sandbox, &network, endpoint, plugin).await?;
         }
     }
     Ok(())
@@ -53,11 +54,19 @@ pub(crate) async fn join_new(
 async fn join(
     context: &Context,
     sandbox: &Sandbox,
+    network: &Network,
     mut endpoint: Endpoint,
     plugin: Arc<dyn NetworkPlugin>,
 ) -> Result<()> {
     let container = &sandbox.spec.container_id;
-    let assigned = plugin.create_endpoint(&endpoint, &sandbox.spec).await?;
+    let mut spec = sandbox.spec.clone();
+    if network.internal {
+        // Some plugins publish the ports that they get here.
+        spec.ports.clear();
+        spec.exposed.clear();
+        spec.dns.clear();
+    }
+    let assigned = plugin.create_endpoint(&endpoint, &spec).await?;
     let accepted = accept_assigned(&mut context.state(), container, &mut endpoint, assigned);
     let netns = sandbox.ns().map(|ns| context.kernel.netns_path(&ns));
     let answer = match (accepted, netns) {
@@ -71,7 +80,7 @@ async fn join(
             Ok(())
         }
         Err(error) => {
-            forget(&endpoint, plugin.as_ref()).await;
+            warn_of(plugin.delete_endpoint(&endpoint).await, &endpoint);
             Err(error)
         }
     }
@@ -106,7 +115,9 @@ pub(crate) async fn change_gateway(
     if old.as_ref().map(|(e, _)| &e.id) == new.as_ref().map(|(e, _)| &e.id) {
         return Ok(());
     }
-    if let Some((endpoint, network)) = old {
+    if let Some((endpoint, network)) = old
+        && !has_left(&endpoint)
+    {
         let revoked = match network_plugin(context, &network).await {
             Ok(Some(plugin)) => plugin.revoke(&endpoint).await,
             Ok(None) => Ok(()),
@@ -128,6 +139,45 @@ pub(crate) async fn change_gateway(
         }
     }
     Ok(())
+}
+
+/// Tells plugins that a sandbox is about to leave these networks. Some then look for the interface in the sandbox, or send a last
+/// packet through it. The daemon's start does not wait for that.
+pub(crate) async fn announce_leave(context: &Context, container: &str, networks: &[String]) {
+    if context.postponed.lock().is_some() {
+        return;
+    }
+    let (mut leaving, gateway) = {
+        let state = context.state();
+        let sandbox = state.sandboxes.get(container);
+        let gateway = sandbox.and_then(|sandbox| plugin_gateway(&state, sandbox));
+        (plugin_difference(&state, sandbox, None), gateway)
+    };
+    leaving.retain(|(endpoint, network)| networks.contains(&network.id) && !has_left(endpoint));
+    for (endpoint, network) in leaving {
+        let Ok(Some(plugin)) = network_plugin(context, &network).await else {
+            continue;
+        };
+        if gateway
+            .as_ref()
+            .is_some_and(|(own, _)| own.id == endpoint.id)
+        {
+            warn_of(plugin.revoke(&endpoint).await, &endpoint);
+        }
+        warn_of(plugin.leave(&endpoint).await, &endpoint);
+        if let Some(own) = find_endpoint(&mut context.state(), container, &endpoint.id)
+            && let Some(joined) = &mut own.joined
+        {
+            joined.has_left = true;
+        }
+    }
+}
+
+fn has_left(endpoint: &Endpoint) -> bool {
+    endpoint
+        .joined
+        .as_ref()
+        .is_some_and(|joined| joined.has_left)
 }
 
 /// Tells plugins to remove the endpoints that `from` has and `to` has not. With `only_joined`, endpoints that have not joined
@@ -157,7 +207,14 @@ async fn leave(context: &Context, endpoint: &Endpoint, network: &Network) {
 }
 
 async fn forget(endpoint: &Endpoint, plugin: &dyn NetworkPlugin) {
-    for error in plugin.forget(endpoint).await {
+    if !has_left(endpoint) {
+        warn_of(plugin.leave(endpoint).await, endpoint);
+    }
+    warn_of(plugin.delete_endpoint(endpoint).await, endpoint);
+}
+
+fn warn_of(removed: Result<()>, endpoint: &Endpoint) {
+    if let Err(error) = removed {
         tracing::warn!(endpoint = %endpoint.id, %error, "the plugin cannot remove an endpoint");
     }
 }
@@ -288,7 +345,12 @@ fn accept_answer(state: &mut State, container: &str, endpoint: &mut Endpoint, an
             endpoint.ifname = name;
         }
     }
-    endpoint.joined = Some(answer.joined);
+    let mut joined = answer.joined;
+    if endpoint.ipv6.is_none() {
+        // Some plugins name the gateways of the whole LAN.
+        joined.gateways.retain(IpAddr::is_ipv4);
+    }
+    endpoint.joined = Some(joined);
     replace_endpoint(state, container, endpoint);
 }
 

@@ -18,8 +18,8 @@ pub use crate::plugin_interface::{
 };
 pub(crate) use addresses::{release_addresses, release_difference, request_addresses};
 pub(crate) use endpoints::{
-    change_gateway, has_new_endpoints, join_new, leave_removed, needs_gateway_bridge,
-    remove_unfinished,
+    announce_leave, change_gateway, has_new_endpoints, join_new, leave_removed,
+    needs_gateway_bridge, remove_unfinished,
 };
 pub(crate) use lookup::find_driver;
 pub(crate) use networks::{

@@ -10,7 +10,9 @@ use super::lookup::network_plugin;
 use super::replay::informed_ipam;
 use crate::context::Context;
 use crate::model::{Network, Pool, Scope};
-use crate::plugin_interface::{AddressRequest, IpamPlugin, PoolRequest, Purpose};
+use crate::plugin_interface::{AddressRequest, GivenPool, IpamPlugin, PoolRequest, Purpose};
+
+const MAX_UNWANTED_POOLS: usize = 64;
 
 /// Returns for IPv4 and IPv6 whether the network's plugin needs no gateway address.
 pub(crate) async fn skips_gateway(context: &Context, network: &Network) -> Result<(bool, bool)> {
@@ -43,10 +45,12 @@ pub(crate) async fn delete_network(context: &Context, network: &Network) -> Resu
 }
 
 /// Requests pools, gateways and reserved addresses for a network. On failure `network` has what the plugin gave until then.
-/// `skip_gateway` says for IPv4 and IPv6 whether the network needs no gateway address.
+/// `skip_gateway` says for IPv4 and IPv6 whether the network needs no gateway address. `avoid` has the subnets that this host reaches
+/// otherwise.
 pub(crate) async fn request_pools(
     context: &Context,
     network: &mut Network,
+    avoid: &[IpNet],
     skip_gateway: (bool, bool),
 ) -> Result<()> {
     let Some(ipam) = informed_ipam(context, network).await? else {
@@ -65,7 +69,7 @@ pub(crate) async fn request_pools(
             wanted.push(IPAMConfig::default());
         }
         for config in wanted.iter().filter(|_| enabled) {
-            request_pool(network, ipam.as_ref(), config, v6, skip).await?;
+            request_pool(network, ipam.as_ref(), config, avoid, v6, skip).await?;
         }
     }
     Ok(())
@@ -75,6 +79,7 @@ async fn request_pool(
     network: &mut Network,
     ipam: &dyn IpamPlugin,
     config: &IPAMConfig,
+    avoid: &[IpNet],
     v6: bool,
     skip_gateway: bool,
 ) -> Result<()> {
@@ -85,7 +90,11 @@ async fn request_pool(
         range: &config.ip_range.to_string(),
         v6,
     };
-    let given = ipam.request_pool(request).await?;
+    let given = if request.subnet.is_empty() && network.plugin_scope() == Scope::Local {
+        request_free_pool(ipam, request, avoid).await?
+    } else {
+        ipam.request_pool(request).await?
+    };
     let subnet = given.subnet;
     let fault = fault(network, &subnet, v6);
     network.pools.push(Pool {
@@ -143,15 +152,47 @@ async fn request_pool(
     Ok(())
 }
 
+/// Asks again while the plugin chooses a subnet to `avoid`. Those are released at the end, so that it does not repeat them. A
+/// plugin that insists gets its way.
+async fn request_free_pool(
+    ipam: &dyn IpamPlugin,
+    request: PoolRequest<'_>,
+    avoid: &[IpNet],
+) -> Result<GivenPool> {
+    let mut unwanted = Vec::new();
+    let mut given = ipam.request_pool(request.clone()).await;
+    while let Ok(pool) = &given
+        // The pool of all addresses stands for a plugin that has no subnets.
+        && pool.subnet.prefix_len() > 0
+        && avoid.iter().any(|other| overlap(other, &pool.subnet))
+        && !unwanted.contains(&pool.id)
+        && unwanted.len() < MAX_UNWANTED_POOLS
+    {
+        unwanted.push(pool.id.clone());
+        given = ipam.request_pool(request.clone()).await;
+    }
+    if let Ok(pool) = &given {
+        unwanted.retain(|id| *id != pool.id);
+    }
+    for id in unwanted {
+        if let Err(error) = ipam.release_pool(&id).await {
+            tracing::warn!(pool = id, %error, "cannot return an address pool to its plugin");
+        }
+    }
+    given
+}
+
+fn overlap(a: &IpNet, b: &IpNet) -> bool {
+    a.contains(&b.addr()) || b.contains(&a.addr())
+}
+
 /// Returns what is wrong with a pool that a plugin gave.
 fn fault(network: &Network, subnet: &IpNet, v6: bool) -> Option<String> {
     if subnet.addr().is_ipv6() != v6 {
         return Some(format!("which is not IPv{}", if v6 { 6 } else { 4 }));
     }
-    let overlaps = |other: &&Pool| {
-        other.subnet.contains(&subnet.addr()) || subnet.contains(&other.subnet.addr())
-    };
-    let other = network.pools.iter().find(overlaps)?;
+    let mut others = network.pools.iter();
+    let other = others.find(|other| overlap(&other.subnet, subnet))?;
     Some(format!("which overlaps with {}", other.subnet))
 }
 

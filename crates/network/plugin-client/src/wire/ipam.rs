@@ -66,11 +66,7 @@ pub struct AddressRequest {
     /// Empty to request any address.
     #[serde(rename = "Address")]
     pub address: String,
-    #[serde(
-        rename = "Options",
-        deserialize_with = "engine_types::null_default",
-        skip_serializing_if = "BTreeMap::is_empty"
-    )]
+    #[serde(rename = "Options", deserialize_with = "engine_types::null_default")]
     pub options: BTreeMap<String, String>,
 }
 

@@ -290,9 +290,7 @@ async fn a_plugin_that_refuses_its_activation_may_have_volumes() {
     serve(dir.path(), "nas", |_| reply(200, r#"{"Err":"no server"}"#));
     serve(dir.path(), "web", |_| reply(404, "no such page"));
     let plugins = Plugins::new(vec![dir.path().into()]);
-    let drivers = plugins.volume_drivers().await.unwrap();
-    assert!(
-        matches!(&drivers[..], [(name, Err(_))] if name == "nas"),
-        "{drivers:?}"
-    );
+    assert_eq!(plugins.volume_candidates().unwrap(), ["nas", "web"]);
+    plugins.candidates_driver("nas").await.unwrap_err();
+    assert!(plugins.candidates_driver("web").await.unwrap().is_none());
 }

@@ -181,7 +181,8 @@ fn unused_endpoints_are_removed_after_a_restart_and_used_ones_stay() {
         let again = network('d');
         let error = plugin.create_network(&again).await.unwrap_err().message;
         assert!(error.ends_with("which has endpoints"), "{error}");
-        assert_eq!(plugin.forget(&taken).await, []);
+        plugin.leave(&taken).await.unwrap();
+        plugin.delete_endpoint(&taken).await.unwrap();
         assert!(!is_there("vethbbbbbbb"));
         assert!(!run("nft list table ip plugin-pontoon").contains("10.44.0.2 . 80"));
         plugin.create_network(&again).await.unwrap();
@@ -221,7 +222,8 @@ fn a_reboot_keeps_networks_and_frees_the_ports_of_endpoints() {
         let ports = plugin.program(&after, &spec).await.unwrap();
         assert_eq!(ports[0].host_port, Some(8080));
         // The engine cleans up after its former containers.
-        assert_eq!(plugin.forget(&before).await, []);
+        plugin.leave(&before).await.unwrap();
+        plugin.delete_endpoint(&before).await.unwrap();
         assert!(run("nft list table ip plugin-pontoon").contains("10.44.0.3 . 80"));
         server.stop().await;
     });

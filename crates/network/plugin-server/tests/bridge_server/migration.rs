@@ -166,7 +166,8 @@ async fn assert_taken_over(traffic: Traffic) {
 
     plugin.revoke(&old).await.unwrap();
     plugin.program(&new, &spec).await.unwrap();
-    assert_eq!(plugin.forget(&old).await, []);
+    plugin.leave(&old).await.unwrap();
+    plugin.delete_endpoint(&old).await.unwrap();
     assert!(!is_there("vethbbbbbbb"));
     plugin.delete_network(&network('a').id).await.unwrap();
     assert!(!is_there("br-aaaaaaaaaaaa") && !is_there("vethccccccc"));
