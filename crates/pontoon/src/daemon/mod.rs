@@ -150,6 +150,7 @@ async fn serve(settings: &Settings, matches: &ArgMatches, log_level: LogLevel) -
     flannel::follow(exec_root, &settings.firewall, &kernel).await?;
     let events = engine::Events::new();
     let plugins = Arc::new(plugin_client::Plugins::new(settings.plugin_dirs.clone()));
+    plugins.create_socket_dir();
     let for_engine = engine::Config {
         api_sockets: [
             listen::unix_sockets(&listeners)?,

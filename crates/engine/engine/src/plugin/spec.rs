@@ -60,6 +60,8 @@ pub(super) fn generate(plugin: &Plugin, engine: &Config, bundle: &Path) -> Resul
     }
 
     let mut own = Vec::new();
+    // The plugin sees what the host mounts later below its binds.
+    spec["linux"]["rootfsPropagation"] = json!("rslave");
     if !config.propagated_mount.is_empty() {
         spec["linux"]["rootfsPropagation"] = json!("rshared");
         own.push(bind(
@@ -70,6 +72,10 @@ pub(super) fn generate(plugin: &Plugin, engine: &Config, bundle: &Path) -> Resul
     }
     for mount in config.mounts.iter().flatten() {
         own.push(requested(mount, engine, bundle)?);
+    }
+    if config.mounts.iter().flatten().any(has_dockers_sandboxes) {
+        let sandboxes = engine.exec_root.join("netns");
+        own.push(bind(&sandboxes, &sandboxes.to_string_lossy(), "rslave"));
     }
     for name in [SOCKETS, LOGGING] {
         own.push(bind(&bundle.join(name), &format!("/{name}"), "rprivate"));
@@ -88,6 +94,12 @@ pub(super) fn generate(plugin: &Plugin, engine: &Config, bundle: &Path) -> Resul
     mounts.extend(own);
     spec["mounts"] = json!(mounts);
     Ok(spec)
+}
+
+/// Whether the mount gives a plugin Docker's network namespaces, so that it can open the `SandboxKey` of a `Join`.
+fn has_dockers_sandboxes(mount: &Mount) -> bool {
+    let source = Path::new(mount.source.as_deref().unwrap_or_default());
+    source == Path::new("/run/docker") || source == Path::new("/var/run/docker")
 }
 
 fn as_container(plugin: &Plugin) -> Record {
