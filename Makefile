@@ -50,7 +50,7 @@ help:
 	@echo "make compose-histories  the same for Compose on the swarm's endpoint, with absent nodes"
 	@echo "make deploy-histories  the same for a database with renames, jobs, rollbacks and nodes that join again"
 	@echo "make disk-histories  the same for one host with power cuts, shortages and killed processes"
-	@echo "make twin      the same beside dockerd; also records Docker's answers for the tests"
+	@echo "make twin      the same beside dockerd; also records Docker's answers for the tests. PLUGINS=200 compares the calls to plugins"
 	@echo "make site-events  the site of docs/site.md meets deploys, power cuts and shortages under steady writes"
 	@echo "make ageing    a swarm lives through CYCLES=10000 crashes, jobs and redeploys, and nothing may grow"
 	@echo "make soak      random faults under steady traffic, MINUTES=60 in each mode (MODES=\"swarm anywhere mesh external_store flannel beside_docker\"); SEED repeats them"
@@ -181,7 +181,8 @@ compose-histories:
 twin:
 	@scripts/setup full
 	target/clients/dockerd/bin/dockerd --version
-	PATH="$(CURDIR)/target/clients/dockerd/bin:$$PATH" cargo test --locked --workspace --test histories -- --ignored --nocapture --test-threads=1 answers:: twin::
+	PATH="$(CURDIR)/target/clients/dockerd/bin:$$PATH" cargo test --locked --workspace --test histories -- --ignored --nocapture --test-threads=1 \
+		$(if $(PLUGINS),plugin_twin::,answers:: twin:: --skip plugin_twin::)
 
 site-events:
 	@scripts/setup full

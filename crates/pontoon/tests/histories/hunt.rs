@@ -6,7 +6,7 @@ use crate::common::skip_on_docker;
 use crate::player::{Failure, play};
 use crate::vocabulary::history;
 
-fn setting(name: &str, default: u64) -> u64 {
+pub fn setting(name: &str, default: u64) -> u64 {
     let parse = |text: String| {
         text.parse()
             .unwrap_or_else(|_| panic!("{name} must be a number"))

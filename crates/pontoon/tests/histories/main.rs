@@ -11,6 +11,7 @@ mod hunt;
 mod mishaps;
 mod planted_faults;
 mod player;
+mod plugin_twin;
 mod races;
 mod twin;
 mod typos;
