@@ -78,6 +78,10 @@ impl Channel {
         self.sinks.clear();
     }
 
+    pub fn has_source(&self) -> bool {
+        !self.sources.is_empty()
+    }
+
     pub fn is_behind(&self) -> bool {
         self.sinks.iter().any(|sink| !sink.pending.is_empty())
     }

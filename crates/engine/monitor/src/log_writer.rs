@@ -7,10 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::log_files::{Limits, Listing, append_to, directory};
-use crate::record::{Encoder, Stream, now};
+use crate::record::{Encoder, LONGEST_LINE, Stream, now};
 
-/// A longer line becomes several records, as with Docker.
-const LONGEST_LINE: usize = 16 << 10;
 /// Records are written together up to this size.
 const BATCH: usize = 32 << 10;
 

@@ -121,7 +121,7 @@ impl Monitor {
                 PollFd::new(&self.children, PollFlags::IN),
             ];
             own.extend(self.oom.as_ref().map(OomWatch::poll_fd));
-            let (of_streams, own) = self.streams.wait(&own);
+            let (of_streams, own) = self.streams.wait(&own, None);
             let is_ready = |index: usize| own.get(index).is_some_and(|event| !event.is_empty());
             if is_ready(0) {
                 // A client that has attached before the start gets the first byte.
@@ -183,17 +183,19 @@ impl Monitor {
     fn finish(mut self, code: Option<i32>) {
         self.check_oom();
         self.serve_requests();
+        if let Some(code) = code.filter(|_| self.is_exec) {
+            report(&Report::Exited { code });
+            self.streams.linger();
+        }
         self.streams.finish();
-        match code {
-            Some(code) if self.is_exec => report(&Report::Exited { code }),
+        if let Some(code) = code.filter(|_| !self.is_exec) {
             // Without the file, the daemon takes the container for killed.
-            Some(code) => drop(write_exit_code(code)),
-            None => {}
+            let _ = write_exit_code(code);
         }
         // The daemon waits for our end, so another process waits for slow clients.
         if self.streams.is_behind() && !matches!(kernel::fork(), Ok(Some(_))) {
             while self.streams.is_behind() {
-                let (events, _) = self.streams.wait(&[]);
+                let (events, _) = self.streams.wait(&[], None);
                 self.streams.transfer(&events);
             }
         }

@@ -10,6 +10,11 @@ use base64::engine::general_purpose::STANDARD;
 
 use crate::kernel::format_seconds;
 
+/// A longer line becomes several records, as with Docker.
+pub(crate) const LONGEST_LINE: usize = 16 << 10;
+/// No character is divided, so a part may be shorter. A record below this size without a newline is the last one of a run.
+pub const SHORTEST_PART: usize = LONGEST_LINE - 3;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
     Stdout,

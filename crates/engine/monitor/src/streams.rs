@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer};
@@ -18,6 +18,8 @@ use crate::record::{Stream, now};
 const OUTPUTS: [Stream; 2] = [Stream::Stdout, Stream::Stderr];
 /// A bulk transfer is over after this time without data.
 const IDLE: Duration = Duration::from_secs(1);
+/// How long the processes that an exec has left behind may go on writing, as with Docker.
+const LINGER: Duration = Duration::from_secs(2);
 
 pub(crate) struct Streams {
     outputs: [Channel; 2],
@@ -31,7 +33,7 @@ pub(crate) struct Streams {
 struct Terminal {
     master: File,
     /// Without it, the master would hang up whenever the process closes its console, as systemd does.
-    _slave: Option<OwnedFd>,
+    slave: Option<OwnedFd>,
 }
 
 impl Streams {
@@ -60,7 +62,7 @@ impl Streams {
         self.outputs[Stream::Stdout as usize].add_source(master.try_clone()?);
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         self.terminal = Some(Terminal {
-            _slave: ioctl_tiocgptpeer(&master, flags).ok(),
+            slave: ioctl_tiocgptpeer(&master, flags).ok(),
             master,
         });
         Ok(())
@@ -102,13 +104,18 @@ impl Streams {
     }
 
     /// Waits for the streams and for `others`, which are looked at last. Returns the events of the three channels, and of these.
-    pub fn wait(&self, others: &[PollFd<'_>]) -> ([Vec<PollFlags>; 3], Vec<PollFlags>) {
+    pub fn wait(
+        &self,
+        others: &[PollFd<'_>],
+        limit: Option<Duration>,
+    ) -> ([Vec<PollFlags>; 3], Vec<PollFlags>) {
         let channels = [&self.outputs[0], &self.outputs[1], &self.input];
         let lists = channels.map(Channel::poll_fds);
         let mut all = lists.concat();
         all.extend_from_slice(others);
         let is_wide = channels.iter().any(|channel| channel.is_wide());
-        let timeout = Timespec::try_from(IDLE).ok().filter(|_| is_wide);
+        let limit = limit.or(is_wide.then_some(IDLE));
+        let timeout = limit.and_then(|limit| Timespec::try_from(limit).ok());
         if poll(&mut all, timeout.as_ref()).is_err() {
             // The host is short of memory.
             std::thread::sleep(IDLE);
@@ -154,6 +161,20 @@ impl Streams {
             log.write(stream, output);
         }
         output.len()
+    }
+
+    /// Serves the streams after the process's end, until nobody has them open. `tee` in `sh -c 'exec > >(tee log); …'` ends later.
+    pub fn linger(&mut self) {
+        if let Some(terminal) = &mut self.terminal {
+            terminal.slave = None;
+        }
+        let start = Instant::now();
+        while self.outputs.iter().any(Channel::has_source)
+            && let Some(left) = LINGER.checked_sub(start.elapsed())
+        {
+            let (events, _) = self.wait(&[], Some(left));
+            self.transfer(&events);
+        }
     }
 
     /// Takes the last output of a process that has ended, and completes the log.

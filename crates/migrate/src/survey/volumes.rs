@@ -66,7 +66,7 @@ pub fn check(survey: &mut Survey<'_>) {
     let shown = dockers.display();
     if !roots.shares_volumes {
         plan.then.push(format!(
-            "{shown} is a link, and tar or rsync of that path save only the link: back up {}/ instead",
+            "{shown} shows the volumes read-only: let scripts that write there use {}/",
             survey.request.data_root.join("volumes").display()
         ));
     } else if is_replaceable || is_same_file(&ours, &dockers) {

@@ -157,10 +157,11 @@ impl VolumeDriver {
             Err(error) if error.is_refusal() => {
                 let plugin = &self.client.plugin;
                 let failed = format!("get {name}: plugin {plugin:?} may have this volume: {error}");
-                let listed = volumes_in(self.ask(LIST_METHOD, &Empty {}).await);
+                // Without a list, an outage of the plugin's storage cannot be told from a missing volume.
+                let listed: Result<Answer, _> = self.ask(LIST_METHOD, &Empty {}).await;
                 let listed =
                     listed.map_err(|why| Error::system(format!("{failed}; its list: {why}")))?;
-                if listed.iter().any(|volume| volume.name == name) {
+                if listed.volumes.iter().any(|volume| volume.name == name) {
                     return Err(Error::system(failed));
                 }
                 return Ok(None);
@@ -197,15 +198,10 @@ impl VolumeDriver {
     }
 
     pub async fn list(&self) -> Result<Vec<PluginVolume>> {
-        let answer = self.ask_briefly(LIST_METHOD, &Empty {}, LIST).await;
-        Ok(volumes_in(answer)?)
-    }
-}
-
-/// Reads the answer to `List`. A plugin that lacks the method lists nothing.
-fn volumes_in(answer: Result<Answer, CallError>) -> Result<Vec<PluginVolume>, CallError> {
-    match answer {
-        Err(error) if error.is_unknown_method() => Ok(Vec::new()),
-        answer => Ok(answer?.volumes),
+        match self.ask_briefly(LIST_METHOD, &Empty {}, LIST).await {
+            Ok(Answer { volumes, .. }) => Ok(volumes),
+            Err(error) if error.is_unknown_method() => Ok(Vec::new()),
+            Err(error) => Err(error.into()),
+        }
     }
 }

@@ -151,3 +151,18 @@ fn a_client_that_asks_for_the_log_gets_an_unfinished_prompt_and_no_line_twice() 
     assert_eq!(text, "oldname? new");
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn output_that_follows_an_execs_end_arrives_and_a_runs_last_line_stands_alone() {
+    let lab = TestLab::new(&[1]);
+    let [h1] = lab.hosts();
+    run(&h1, "c1", "");
+    assert_eq!(
+        h1.ok("docker exec c1 sh -c '(sleep 0.3; echo late) & exit 0'"),
+        "late"
+    );
+    assert_eq!(h1.ok("docker exec c1 sh -c 'sleep 1d & echo done'"), "done");
+    h1.ok("docker run --name twice busybox printf 'first\\nlast' && docker start -a twice");
+    assert_eq!(h1.ok("docker logs --tail 2 twice"), "first\nlast");
+    lab.assert_clean();
+}

@@ -260,6 +260,7 @@ async fn wait_for_exit(bundle: &Path, process: &Process, group: String) {
         return;
     }
     // The monitor was killed. The container has lost its streams, and nobody would learn its exit code: end it.
+    tracing::warn!(bundle = %bundle.display(), "a container's monitor has died, so the container ends too");
     if let Err(error) = signal::send(&process.handle, signal::KILL) {
         tracing::error!(%error, "failed to kill a container whose monitor has died");
     }

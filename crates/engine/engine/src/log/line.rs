@@ -13,8 +13,10 @@ use crate::streams::StdStream;
 pub struct Line<'a> {
     pub time: &'a str,
     pub stream: StdStream,
-    /// The line of output is complete. Otherwise the stream's next record continues it.
+    /// The line of output ends with a newline.
     pub complete: bool,
+    /// The stream's next record continues the line. The last line of a run may be neither.
+    pub is_continued: bool,
     /// Without the newline.
     pub text: Cow<'a, [u8]>,
 }
@@ -51,10 +53,12 @@ fn parse_json(line: &[u8]) -> Option<Line<'_>> {
         Some(bytes) => STANDARD.decode(bytes).ok()?,
         None => record.log.into_bytes(),
     };
+    let complete = text.pop_if(|last| *last == b'\n').is_some();
     Some(Line {
         time: record.time,
         stream: parse_stream(record.stream.as_bytes())?,
-        complete: text.pop_if(|last| *last == b'\n').is_some(),
+        complete,
+        is_continued: !complete && text.len() >= monitor::record::SHORTEST_PART,
         text: text.into(),
     })
 }
@@ -72,6 +76,7 @@ fn parse_cri(line: &[u8]) -> Option<Line<'_>> {
         time,
         stream,
         complete,
+        is_continued: !complete,
         text: parts.next().unwrap_or_default().into(),
     })
 }

@@ -167,7 +167,7 @@ impl Filter {
             StdStream::Stderr => (1, self.options.stderr),
             _ => (0, self.options.stdout),
         };
-        let continues = std::mem::replace(&mut self.inside_line[index], !record.complete);
+        let continues = std::mem::replace(&mut self.inside_line[index], record.is_continued);
         if self.since.is_some() || self.until.is_some() {
             let Some(time) = record.timestamp() else {
                 return Filtered::Skip;

@@ -137,7 +137,7 @@ impl Tail {
                         StdStream::Stderr => self.stderr,
                         _ => self.stdout,
                     };
-                    if wanted && (record.complete || self.seen == 0) {
+                    if wanted && (!record.is_continued || self.seen == 0) {
                         if self.seen == self.lines {
                             return Ok(Some(answer));
                         }

@@ -42,6 +42,8 @@ pub(super) fn create(data_root: &Path, container: &str, volume: &str) -> Result<
         .and_then(|()| disk::replace_file(&file, id.as_bytes(), 0o600, Survives::PowerCut));
     if let Err(error) = stored.doing(format!("write {}", file.display())) {
         tracing::warn!(container, volume, %error, "failed to store the id of a mount");
+        // The next daemon would unmount with the id that is still there.
+        return Ok(std::fs::read_to_string(file).unwrap_or(id));
     }
     Ok(id)
 }

@@ -71,7 +71,7 @@ impl Unfinished {
             send(std::mem::replace(&mut line.text, rest), Some(part.clone()));
             line.part = Some(part);
         }
-        if record.complete {
+        if !record.is_continued {
             let part = line.part.take();
             let part = part.map(|part| next_part(Some(part), true)).transpose()?;
             send(std::mem::take(&mut line.text), part);
@@ -91,6 +91,7 @@ impl Unfinished {
                     time: &time,
                     stream,
                     complete: true,
+                    is_continued: false,
                     text: Default::default(),
                 };
                 self.add(&end, messages)?;
@@ -122,11 +123,12 @@ mod tests {
     #[test]
     fn records_are_joined_to_lines_and_long_lines_divided() {
         let (mut unfinished, mut messages) = (Unfinished::default(), Vec::new());
-        let mut add = |stream, complete, text: &[u8]| {
+        let mut add = |stream, complete: bool, text: &[u8]| {
             let record = Line {
                 time: "2026-01-01T00:00:00.5+00:00",
                 stream,
                 complete,
+                is_continued: !complete,
                 text: text.into(),
             };
             unfinished.add(&record, &mut messages).unwrap();
