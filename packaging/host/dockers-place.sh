@@ -259,7 +259,8 @@ leave_dockers_place() {
 	stop_units
 	for view in /var/lib/docker/volumes /var/lib/docker/containers; do
 		if grep -q " $view ro,nosuid,nodev,noexec" /proc/self/mountinfo; then
-			umount -l $view && rmdir $view /var/lib/docker 2>/dev/null || true
+			umount -l $view || true
+			rmdir $view /var/lib/docker 2>/dev/null || true
 		fi
 	done
 	for file in /usr/sbin/policy-rc.d /etc/dnf/protected.d/pontoon.conf $generator $cli $compose; do

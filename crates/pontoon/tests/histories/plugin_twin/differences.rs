@@ -26,7 +26,7 @@ const DIFFERENCES: &[(Rule, &str)] = &[
     (Rule::Questions(&[
         "Plugin.Activate", "NetworkDriver.GetCapabilities", "NetworkDriver.EndpointOperInfo", "IpamDriver.GetCapabilities",
         "IpamDriver.GetDefaultAddressSpaces", "VolumeDriver.Capabilities", "VolumeDriver.Get", "VolumeDriver.List",
-        "VolumeDriver.Path", "LogDriver.Capabilities"]),
+        "LogDriver.Capabilities"]),
         "each engine asks when it needs the answer, and remembers other answers"),
     (Rule::Calls(|calls| calls.sort_by(|a, b| a.subject.cmp(&b.subject))),
         "dockerd takes a container's volumes and networks in a random order; Pontoon mounts volumes while it joins networks, which is faster"),
@@ -35,6 +35,8 @@ const DIFFERENCES: &[(Rule, &str)] = &[
     (Rule::Each(drop_empty),
         "Pontoon sends an empty list or map where dockerd sends null or leaves an option out; Go reads them alike"),
 
+    (Rule::Calls(|calls| calls.retain(|call| call.method != "VolumeDriver.Path")),
+        "Pontoon asks for the mount point that Get lacks, to show it; dockerd 28 shows none"),
     (Rule::Answers("VolumeDriver.Get", &Odd::ALL),
         "dockerd then forgets the volume with its labels and options, so the next container gets an empty local one"),
     (Rule::Answers("VolumeDriver.List", &[Odd::Err, Odd::Status500, Odd::Status404]),
