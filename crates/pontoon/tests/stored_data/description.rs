@@ -124,6 +124,14 @@ pub fn assert_nothing_lost(mut before: BTreeSet<String>, hosts: &[Host], reboote
             images.filter_map(|line| Some(format!("{}\"", line.split_once('@')?.0))),
         );
         now.extend(bare);
+        // Up to 0.6.0, a log had another name, which it loses at the container's next start.
+        let logs = now
+            .iter()
+            .filter(|line| line.contains(".LogPath = ") && line.ends_with("-json.log\""));
+        let former = Vec::from_iter(
+            logs.filter_map(|line| Some(format!("{}/container.log\"", line.rsplit_once('/')?.0))),
+        );
+        now.extend(former);
         Vec::from_iter(before.difference(&now).cloned())
     });
     for line in describe(hosts) {
