@@ -8,15 +8,11 @@ use crate::log::files::{JSON_FILE, OTHER_FILE};
 use crate::log::forward::driver::Driver;
 use crate::log::forward::drivers;
 use crate::model::log_drivers::{LOG_DRIVERS, is_log_plugin};
-use crate::model::log_options::{Options, UNLIMITED};
+use crate::model::log_options::{CACHE, Options, UNLIMITED};
 use crate::size::{parse_decimal_size, parse_size};
 
-/// Options of all drivers. Those with `cache` are for the files of drivers that send the log elsewhere.
+/// Options of all drivers, besides those of the cache.
 const GENERAL: &[&str] = &[
-    "cache-compress",
-    "cache-disabled",
-    "cache-max-file",
-    "cache-max-size",
     "env",
     "env-regex",
     "labels",
@@ -36,10 +32,6 @@ pub(crate) struct Retention {
     pub limits: Limits,
     /// Compress files that are complete.
     pub compress: bool,
-}
-
-pub(crate) fn is_cache_option(name: &str) -> bool {
-    name.starts_with("cache-") && GENERAL.contains(&name)
 }
 
 pub(crate) fn unknown_driver(driver: &str) -> String {
@@ -78,7 +70,8 @@ pub fn check_log(log: &LogConfig) -> Result<()> {
         "json-file" | "local" => FILES,
         _ => drivers::own_options(driver),
     };
-    let known = |name: &str| GENERAL.contains(&name) || own.contains(&name);
+    let known =
+        |name: &str| CACHE.contains(&name) || GENERAL.contains(&name) || own.contains(&name);
     if let Some(unknown) = options.names().find(|name| !known(name)) {
         return Err(Error::invalid(match driver {
             "local" => format!("unknown log opt '{unknown}' for log driver local"),

@@ -9,6 +9,14 @@ use engine_types::{Error, Result};
 /// The `max-size` that keeps every line.
 pub(crate) const UNLIMITED: &str = "-1";
 
+/// The options for the files of drivers that send the log elsewhere.
+pub(crate) const CACHE: &[&str] = &[
+    "cache-compress",
+    "cache-disabled",
+    "cache-max-file",
+    "cache-max-size",
+];
+
 /// A container's log options, by name.
 #[derive(Clone, Copy)]
 pub(crate) struct Options<'a>(&'a BTreeMap<String, String>);

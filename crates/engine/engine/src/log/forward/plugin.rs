@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::error::Doing;
-use crate::log::config::is_cache_option;
 use crate::log::forward::fifo::Fifo;
 use crate::log::forward::message::Message;
+use crate::model::log_options::CACHE;
 use crate::state::container::Container;
 
 /// The longest time that a container's start or exit waits for the plugin to take earlier lines.
@@ -227,7 +227,7 @@ impl PluginLog {
         let mut argv = record.argv().into_iter();
         let mut config = record.host_config.log_config.config.unwrap_or_default();
         // These limit the engine's buffer, and some plugins refuse options that they do not know.
-        config.retain(|name, _| !is_cache_option(name));
+        config.retain(|name, _| !CACHE.contains(&name.as_str()));
         LogInfo {
             config,
             container_id: self.container.id.clone(),
