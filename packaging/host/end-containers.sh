@@ -24,7 +24,10 @@ if [ -d "$exec_root" ]; then
 	done
 	# The data root that Docker had before a move shows two directories of ours.
 	awk '$6 ~ /^ro,nosuid,nodev,noexec/ { print $5 }' /proc/self/mountinfo | grep -E '/(volumes|containers)$' | while read -r view; do
-		[ "$(stat -c %d:%i "$view")" != "$(stat -Lc %d:%i "$data_root/${view##*/}")" ] || umount --lazy "$view" || true
+		[ "$(stat -c %d:%i "$view")" = "$(stat -Lc %d:%i "$data_root/${view##*/}")" ] || continue
+		umount --lazy "$view" || true
+		# A backup of an empty directory would not fail.
+		rmdir "$view" "${view%/*}" 2>/dev/null || true
 	done
 	for options in "$data_root"/volumes/*/options.json; do
 		umount --lazy "${options%/*}/_data" 2>/dev/null || true
