@@ -29,6 +29,17 @@ fn deleted_kernel_state_is_restored() {
             .contains("root")
     };
     wait_until(5, "the published port answers", fetched);
+    // The fast path answers pings while the bridge is still being repaired.
+    let namespace = overlay_namespace(&h1);
+    let ports = || {
+        h1.sh(&format!(
+            "nsenter --net={namespace} ip -o link show up master br0"
+        ))
+        .stdout
+        .lines()
+        .count()
+    };
+    let all_ports = ports();
     for damage in [
         "bridge fdb show dev vxlan0 | grep dst | while read mac dev name rest; do bridge fdb del $mac dev vxlan0; done",
         "ip neigh flush all nud permanent; ip neigh flush all",
@@ -39,6 +50,7 @@ fn deleted_kernel_state_is_restored() {
         "for port in $(ip -o link show type veth | cut -d: -f2 | cut -d@ -f1); do ip link del $port; done",
     ] {
         run_in_overlay(&h1, damage);
+        wait_until(1, damage, || ports() == all_ports);
         wait_until(1, damage, || can_ping_without_daemon(&h1, &p1, &a2));
     }
     for (damage, target) in [
