@@ -15,7 +15,7 @@ Requires: (runc or crun)
 %endif
 Requires: ca-certificates, procps-ng, systemd
 Requires(pre): shadow-utils
-Recommends: buildah, catatonit, git-core, xz
+Recommends: catatonit, git-core, xz
 
 %description
 Pontoon runs containers, their networks and services on one host or many. The

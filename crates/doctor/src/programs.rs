@@ -20,7 +20,6 @@ pub async fn check(report: &mut Report, settings: Option<&Settings>) {
     check_runtime(report, runtime, settings).await;
     for (name, user, package) in [
         ("ps", "docker top", "procps"),
-        ("buildah", "docker build", "buildah"),
         ("git", "a build from a Git repository", "git"),
         ("xz", "BuildKit's ADD of a .tar.xz file", "xz-utils or xz"),
     ] {
@@ -61,10 +60,7 @@ pub async fn check(report: &mut Report, settings: Option<&Settings>) {
             "install Pontoon again, which takes the name or says why it cannot",
         );
     }
-    report.otherwise_ok(
-        CHECK,
-        format!("{runtime}, ps, buildah, git and xz are installed"),
-    );
+    report.otherwise_ok(CHECK, format!("{runtime}, ps, git and xz are installed"));
 }
 
 async fn check_runtime(report: &mut Report, name: &str, settings: Option<&Settings>) {

@@ -80,19 +80,42 @@ fn content_type(headers: &HeaderMap) -> &str {
     value.map_or("", |value| value.to_str().unwrap_or(""))
 }
 
+/// Chunks of a request body are joined up to this size.
+const BATCH: usize = 256 << 10;
+
 /// Streams a request body. The client is slowed down to the speed at which the chunks are consumed.
 pub fn chunks(body: Body) -> engine::Chunks {
     let (sender, receiver) = mpsc::channel(4);
     boxed::spawn(async move {
         let mut stream = body.into_data_stream();
-        while let Some(chunk) = stream.next().await {
-            let chunk = chunk.map_err(|e| Error::invalid(format!("reading the request body: {e}")));
-            if sender.send(chunk).await.is_err() {
-                return;
+        // What arrives while the consumer is busy becomes one chunk, which saves both sides many wake-ups.
+        let mut batch = Vec::new();
+        let error = loop {
+            tokio::select! {
+                biased;
+                room = sender.reserve(), if !batch.is_empty() => match room {
+                    Ok(room) => room.send(Ok(join(std::mem::take(&mut batch)))),
+                    Err(_) => return,
+                },
+                chunk = stream.next(), if batch.iter().map(Bytes::len).sum::<usize>() < BATCH && batch.len() < 256 => match chunk {
+                    Some(Ok(chunk)) => batch.push(chunk),
+                    Some(Err(error)) => break Some(Error::invalid(format!("reading the request body: {error}"))),
+                    None => break None,
+                },
             }
+        };
+        for last in [Ok(join(batch))].into_iter().chain(error.map(Err)) {
+            let _ = sender.send(last).await;
         }
     });
     receiver
+}
+
+fn join(mut chunks: Vec<Bytes>) -> Bytes {
+    if chunks.len() == 1 {
+        return chunks.remove(0);
+    }
+    chunks.concat().into()
 }
 
 /// Sends a tar archive. If that fails half way, all that is left is to cut the connection.

@@ -19,7 +19,7 @@ use crate::ports;
 use crate::protocol::{
     ApiCall, Installed, Membership, Operation, Reply, Request, SettingChanges, ask, get, release,
 };
-use crate::run::{call, is_installed};
+use crate::run::call;
 
 const NO_SERVICE: &str = "this node's daemon does not run as pontoon.service";
 
@@ -166,8 +166,6 @@ impl Agent {
             Request::WantsRunc(digest) => return Ok(wants_runc(&digest).into()),
             Request::Runc { length } => self.runc = Some(read_input(length)?),
             Request::Install => self.install().await?,
-            Request::AddBuilder if is_installed("buildah") => {}
-            Request::AddBuilder => self.journal.apply(&[Step::TryPackage("buildah")])?,
             Request::HasAddress(ip) => {
                 return Ok(std::net::UdpSocket::bind((ip, 0)).is_ok().into());
             }

@@ -30,8 +30,6 @@ pub enum Request {
     },
     /// Checks the host, and installs Pontoon unless it runs.
     Install,
-    /// Installs what `docker build` needs.
-    AddBuilder,
     /// Answered by whether the host has this address.
     HasAddress(IpAddr),
     /// Answered by the address from which the host sends to this one.

@@ -28,7 +28,7 @@
 //!   pontoon resolver          internal: the daemon starts it to answer containers' DNS queries        commands::resolver
 //!   pontoon stand-in          internal: announces containers while the daemon is away                 commands::stand_in
 //!   pontoon tunnel            internal: the daemon starts it to carry packets between hosts           commands::tunnel
-//!   pontoon --build-step=…    internal: buildah's OCI runtime, which confines the steps of a build    builder
+//!   pontoon create …          internal: BuildKit's OCI runtime, which confines the steps of a build    builder
 //! ```
 //!
 //! Called as `pontoond` or `dockerd`, it runs the daemon; as `flanneld`, `pontoon subnet`; as `flannel`, the CNI plugin.

@@ -106,10 +106,9 @@ fn unpack(tar: &[u8]) {
     }
     let sandbox = Sandbox::new();
     let (root, split) = (sandbox.path("root"), sandbox.path("split"));
-    let digest = fuzzing::unpack_layer(tar, &root, &split);
+    let unpacked = fuzzing::unpack_layer(tar, &root, &split);
     sandbox.check(&["root", "split", "victim"]);
-    if let Ok(digest) = digest {
-        assert_eq!(digest, hex::encode(Sha256::digest(tar)));
+    if unpacked.is_ok() {
         let again = fuzzing::assemble(&split, &root).expect("our own record");
         assert!(again == tar, "the layer could not be reassembled unchanged");
     }
@@ -156,7 +155,7 @@ pub fn load(data: &[u8]) {
     tar.extend_from_slice(&[0; 1024]);
 
     let sandbox = Sandbox::new();
-    let found = fuzzing::load(&tar, &sandbox.path("layers"), &sandbox.path("root"));
+    let found = fuzzing::load(&tar, &sandbox.path("layers"));
     sandbox.check(&["layers", "root", "victim"]);
     for (layers, names) in found.into_iter().flatten() {
         assert!(layers.iter().all(|(_, there)| *there), "a layer is missing");

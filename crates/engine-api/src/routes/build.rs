@@ -57,12 +57,8 @@ async fn build(State(api): State<Api>, params: Params, request: Request) -> Repl
     if params.text("version") == "2" {
         return body::progress(builder.build_with_buildkit(context, options, more).await?).await;
     }
-    if !matches!(more.remote.as_str(), "" | "client-session") {
-        return Err(not_supported(
-            "remote",
-            "download the context, or clone it, and build from the directory",
-        )
-        .into());
+    if more.remote != "client-session" {
+        options.remote = more.remote;
     }
     if !more.outputs.is_empty() {
         return Err(not_supported(
@@ -117,6 +113,9 @@ fn options(params: &Params) -> Result<BuildOptions> {
         pull: params.flag("pull"),
         quiet: params.flag("q"),
         squash: params.flag("squash"),
+        keep_containers: params.optional("rm").is_some()
+            && !params.flag("rm")
+            && !params.flag("forcerm"),
         cache_from: json_parameter(params, "cachefrom")?,
         host: HostConfig {
             network_mode: params.text("networkmode").to_owned(),

@@ -10,28 +10,27 @@ use image_name::Reference;
 use serde_json::Value;
 
 use crate::buildkit::{Supervisor, request};
-use crate::classic::{Classic, stream};
+use crate::classic::{self, stream};
 use crate::options::{BuildOptions, BuildkitOptions, PruneLimits};
 
 /// A handle on both builders. Clones share them.
 #[derive(Clone)]
 pub struct Builder {
     engine: Engine,
-    classic: Arc<Classic>,
     buildkit: Arc<Supervisor>,
 }
 
 impl Builder {
     /// Starts to remove, in the background, what the last daemon's builds have left.
     pub fn start(engine: &Engine) -> Self {
-        let builder = Self {
+        classic::remove_abandoned_steps(engine);
+        // Up to release 0.6.0, the classic builder had a store of its own.
+        let former = engine.config().data_root.join("build");
+        tokio::task::spawn_blocking(move || files::remove_dir(&former));
+        Self {
             engine: engine.clone(),
-            classic: Arc::new(Classic::new(engine)),
             buildkit: Arc::new(Supervisor::new(engine)),
-        };
-        let classic = builder.classic.clone();
-        boxed::spawn(async move { classic.tidy_cache(true).await });
-        builder
+        }
     }
 
     /// Stops `buildkitd`. Call this before the engine shuts down and removes its parent cgroup.
@@ -42,7 +41,7 @@ impl Builder {
     /// Builds an image with the classic builder. `context` is a tar. Dropping the returned messages
     /// cancels the build.
     pub fn build(&self, context: Chunks, options: BuildOptions) -> Result<Progress> {
-        self.classic.clone().build(context, options)
+        classic::build(&self.engine, context, options)
     }
 
     /// Builds with BuildKit. If BuildKit is unavailable, the classic builder takes the requests
@@ -80,47 +79,33 @@ impl Builder {
         self.buildkit.clone().daemon().await
     }
 
-    /// Removes whole caches that are not in use, until the limits are met. Returns the bytes freed.
+    /// Removes BuildKit's cache if it is not in use and beyond the limits. Returns the bytes freed.
     pub async fn prune(&self, filters: &Filters, limits: PruneLimits) -> Result<u64> {
         filters.validate(&["until", "label", "label!"])?;
         self.engine.check_data_root()?;
         let until = filters
             .until(jiff::tz::TimeZone::system)?
             .map(|time| time.as_second());
-        // `docker system prune` sends its filters here, too. The caches have no labels.
-        if !filters.get("label").is_empty() {
+        // `docker system prune` sends its filters here, too. The cache has no labels.
+        if !filters.get("label").is_empty() || !self.needs_pruning(limits).await? {
             return Ok(0);
         }
-        let mut freed = 0;
-        if self.needs_pruning(limits).await? {
-            freed += self.classic.prune(until, limits.reserved_space).await?;
-        }
-        if self.needs_pruning(limits).await? {
-            freed += self.buildkit.prune(until, limits.reserved_space).await?;
-        }
-        Ok(freed)
+        self.buildkit.prune(until, limits.reserved_space).await
     }
 
     async fn needs_pruning(&self, limits: PruneLimits) -> Result<bool> {
         if limits.max_used_space == 0 && limits.min_free_space == 0 {
             return Ok(true);
         }
-        let mut used = 0;
-        for cache in [&self.classic.cache, &self.buildkit.cache] {
-            used += files::measure(cache.store.clone()).await;
-        }
+        let used = files::measure(self.buildkit.cache.store.clone()).await;
         let is_too_large = limits.max_used_space > 0 && used > limits.max_used_space;
         let free = files::free_space(&self.engine.config().data_root)?;
         Ok(is_too_large || free < limits.min_free_space)
     }
 
-    /// Returns one record for each cache, for `docker system df`.
+    /// Returns a record for BuildKit's cache, for `docker system df`.
     pub async fn disk_usage(&self) -> Vec<Value> {
-        let mut records = Vec::new();
-        for cache in [&self.classic.cache, &self.buildkit.cache] {
-            records.extend(cache.usage().await);
-        }
-        records
+        Vec::from_iter(self.buildkit.cache.usage().await)
     }
 }
 

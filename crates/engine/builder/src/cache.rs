@@ -1,4 +1,4 @@
-//! The store of buildah or of BuildKit, with the layers of former builds and their base images.
+//! The store of BuildKit, with the layers of former builds and their base images.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ pub(crate) struct Cache {
     pub store: PathBuf,
     /// `<exec-root>/<name>`, for the files that the store needs until the next reboot.
     pub state: PathBuf,
-    /// Names the boot in which the store was changed, until that is on the disk. Neither builder syncs its layers.
+    /// Names the boot in which the store was changed, until that is on the disk. BuildKit does not sync its layers.
     unsynced: PathBuf,
 }
 

@@ -1,7 +1,7 @@
-//! Confines a build's `RUN` steps like containers.
+//! Confines BuildKit's `RUN` steps like containers.
 //!
-//! buildah and BuildKit have their own defaults, which differ between their versions, and a
-//! Dockerfile can change some of them. So their OCI runtime is this program, which corrects the
+//! BuildKit has its own defaults, which differ between its versions, and a
+//! Dockerfile can change some of them. So its OCI runtime is this program, which corrects the
 //! configuration of each step and then becomes the real runtime.
 
 use std::os::unix::process::CommandExt as _;
@@ -15,8 +15,6 @@ use engine_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// Begins the program's first argument when buildah calls it. The path of a `Confinement` follows.
-const BUILD_STEP_FLAG: &str = "--build-step=";
 /// Holds the path of a `Confinement` when BuildKit calls the program: BuildKit passes no flags.
 pub(super) const BUILD_STEP_VARIABLE: &str = "PONTOON_BUILD_STEP";
 
@@ -28,14 +26,9 @@ pub(super) struct Confinement {
     netns: Option<PathBuf>,
     #[serde(flatten)]
     restrictions: Restrictions,
-    #[serde(default)]
-    is_buildkit: bool,
     /// Replaces the builder's own `resolv.conf`, for steps in `netns`.
     #[serde(default)]
     resolv_conf: Option<PathBuf>,
-    /// Replaces buildah's own `hosts`. A version without `--no-hosts` may prefer that to a volume.
-    #[serde(default)]
-    hosts: Option<PathBuf>,
 }
 
 /// After an upgrade in the middle of a build, the new program reads the old daemon's file.
@@ -50,18 +43,8 @@ impl Confinement {
             runtime: engine.default_runtime()?,
             netns: sandbox.netns().map(Path::to_owned),
             restrictions: blocking(move || Restrictions::new(&host, &config.defaults)).await?,
-            is_buildkit: false,
-            resolv_conf: None,
-            hosts: sandbox.file("hosts"),
+            resolv_conf: sandbox.file("resolv.conf"),
         })
-    }
-
-    pub fn for_buildkit(self, resolv_conf: Option<PathBuf>) -> Self {
-        Self {
-            is_buildkit: true,
-            resolv_conf,
-            ..self
-        }
     }
 
     /// Writes the restrictions to a file in `dir`, and returns its path.
@@ -71,42 +54,20 @@ impl Confinement {
         Ok(file)
     }
 
-    /// Saves the restrictions in `dir`. Returns the options that make buildah use them.
-    pub fn options(&self, dir: &Path) -> Result<[String; 2]> {
-        let flag = BUILD_STEP_FLAG.trim_start_matches('-');
-        Ok([
-            format!("--runtime={}", own_program()?.display()),
-            format!("--runtime-flag={flag}{}", self.save(dir)?.display()),
-        ])
-    }
-
     /// Corrects the OCI configuration that the builder wrote. `None` if it lacks a part.
     fn apply(&self, spec: &mut Value, bundle: &Path) -> Option<()> {
         let mut netns = self.netns.as_deref();
-        if self.is_buildkit {
-            for mount in spec.get_mut("mounts")?.as_array_mut()? {
-                if mount["destination"] != "/etc/resolv.conf" {
-                    continue;
-                }
-                // Only BuildKit's own files are beside the bundle; a Dockerfile's mounts are not.
-                let source = Path::new(mount["source"].as_str()?);
-                if source == bundle.with_file_name("resolv-host.conf") {
-                    // This file is the only sign that BuildKit has granted the host's network.
-                    netns = None;
-                } else if source == bundle.with_file_name("resolv.conf")
-                    && self.resolv_conf.is_some()
-                {
-                    mount["source"] = json!(self.resolv_conf);
-                }
+        for mount in spec.get_mut("mounts")?.as_array_mut()? {
+            if mount["destination"] != "/etc/resolv.conf" {
+                continue;
             }
-        } else {
-            // buildah's rlimits are its own defaults. BuildKit sets only those of `--ulimit`.
-            spec.get_mut("process")?.as_object_mut()?.remove("rlimits");
-            for mount in spec.get_mut("mounts")?.as_array_mut()? {
-                if mount["destination"] == "/etc/hosts" && self.hosts.is_some() {
-                    mount["source"] = json!(self.hosts);
-                    mount["options"] = json!(["rbind", "ro"]);
-                }
+            // Only BuildKit's own files are beside the bundle; a Dockerfile's mounts are not.
+            let source = Path::new(mount["source"].as_str()?);
+            if source == bundle.with_file_name("resolv-host.conf") {
+                // This file is the only sign that BuildKit has granted the host's network.
+                netns = None;
+            } else if source == bundle.with_file_name("resolv.conf") && self.resolv_conf.is_some() {
+                mount["source"] = json!(self.resolv_conf);
             }
         }
         set_network(spec, netns)?;
@@ -140,10 +101,10 @@ pub(super) fn own_program() -> Result<PathBuf> {
 /// Returns the file with the restrictions and the runtime's arguments, if a builder has started
 /// this process as its OCI runtime.
 pub fn build_step(args: &[String]) -> Option<(PathBuf, &[String])> {
-    match args.get(1)?.strip_prefix(BUILD_STEP_FLAG) {
-        Some(file) => Some((file.into(), &args[2..])),
-        None => Some((std::env::var_os(BUILD_STEP_VARIABLE)?.into(), &args[1..])),
-    }
+    Some((
+        std::env::var_os(BUILD_STEP_VARIABLE)?.into(),
+        args.get(1..)?,
+    ))
 }
 
 /// Does a builder's call of its OCI runtime, within the restrictions in `file`. Returns only if
@@ -199,23 +160,20 @@ mod tests {
     }
 
     #[test]
-    fn steps_are_restricted_and_only_buildkits_keep_their_rlimits() {
-        let buildah = stored(None);
-        let buildkit = stored(None).for_buildkit(None);
-        for (confinement, soft) in [(buildah, 1), (buildkit, 2)] {
-            let rlimits = |soft| json!([{"type": "RLIMIT_NOFILE", "soft": soft, "hard": u64::MAX}]);
-            let process = json!({"user": {"uid": 0}, "rlimits": rlimits(2)});
-            let mut spec = json!({"process": process, "mounts": [], "linux": {"namespaces": []}});
-            confinement.apply(&mut spec, Path::new("/bundle")).unwrap();
-            assert_eq!(spec["process"]["rlimits"], rlimits(soft));
-            assert_eq!(
-                spec["process"]["capabilities"]["bounding"],
-                json!(["CAP_CHOWN"])
-            );
-            assert_eq!(spec["linux"]["seccomp"]["defaultAction"], "SCMP_ACT_ERRNO");
-            assert_eq!(spec["linux"]["maskedPaths"], json!(["/proc/kcore"]));
-            assert_eq!(spec["linux"]["namespaces"], json!([{"type": "cgroup"}]));
-        }
+    fn steps_are_restricted_and_keep_their_rlimits() {
+        let confinement = stored(None);
+        let rlimits = |soft| json!([{"type": "RLIMIT_NOFILE", "soft": soft, "hard": u64::MAX}]);
+        let process = json!({"user": {"uid": 0}, "rlimits": rlimits(2)});
+        let mut spec = json!({"process": process, "mounts": [], "linux": {"namespaces": []}});
+        confinement.apply(&mut spec, Path::new("/bundle")).unwrap();
+        assert_eq!(spec["process"]["rlimits"], rlimits(2));
+        assert_eq!(
+            spec["process"]["capabilities"]["bounding"],
+            json!(["CAP_CHOWN"])
+        );
+        assert_eq!(spec["linux"]["seccomp"]["defaultAction"], "SCMP_ACT_ERRNO");
+        assert_eq!(spec["linux"]["maskedPaths"], json!(["/proc/kcore"]));
+        assert_eq!(spec["linux"]["namespaces"], json!([{"type": "cgroup"}]));
     }
 
     #[test]
@@ -240,7 +198,10 @@ mod tests {
     #[test]
     fn only_buildkits_own_file_gives_a_step_the_hosts_network() {
         let confined = |source: &str| {
-            let confinement = stored(Some("/net")).for_buildkit(Some("/ours".into()));
+            let confinement = Confinement {
+                resolv_conf: Some("/ours".into()),
+                ..stored(Some("/net"))
+            };
             let mounts = json!([{"destination": "/etc/resolv.conf", "source": source}]);
             let mut spec = json!({"process": {"user": {"uid": 0}}, "mounts": mounts, "linux": {"namespaces": []}});
             confinement

@@ -1,14 +1,13 @@
-//! Builds images for the engine: with BuildKit, or with buildah as Docker's classic builder.
+//! Builds images for the engine: as Docker's classic builder does, or with BuildKit.
 //!
 //! ```text
-//!                          ┌─► classic ──► buildah ───┐
-//!  engine-api ─► Builder ──┤                          ├─► confinement ─► runc
-//!                          └─► buildkit ─► buildkitd ─┘
+//!                          ┌─► classic ──► the engine's containers and images
+//!  engine-api ─► Builder ──┤
+//!                          └─► buildkit ─► buildkitd ─► confinement ─► runc
 //! ```
 //!
-//! Both programs keep a cache of their own (`cache.rs`), and end with the daemon (`isolated.rs`).
-//! Their `RUN` steps are confined like containers (`confinement.rs`). Images, networks and
-//! restrictions come from the engine's module `toolkit`.
+//! `buildkitd` keeps a cache of its own (`cache.rs`), and ends with the daemon (`isolated.rs`). Its `RUN` steps are confined
+//! like containers (`confinement.rs`). Images, networks and restrictions come from the engine's module `toolkit`.
 
 #![forbid(unsafe_code)]
 

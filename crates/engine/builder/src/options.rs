@@ -9,6 +9,8 @@ use engine_types::container::HostConfig;
 pub struct BuildOptions {
     /// Path of the Dockerfile in the context.
     pub dockerfile: String,
+    /// The URL of the context for the classic builder; empty if the request has the context.
+    pub remote: String,
     /// Names for the image.
     pub tags: Vec<String>,
     pub args: BTreeMap<String, String>,
@@ -22,8 +24,10 @@ pub struct BuildOptions {
     pub pull: bool,
     /// Only send the id of the image.
     pub quiet: bool,
-    /// Make one layer of all new ones.
+    /// Make one layer of all layers.
     pub squash: bool,
+    /// The containers of `RUN` steps stay.
+    pub keep_containers: bool,
     /// Images whose layers may be used as a cache.
     pub cache_from: Vec<String>,
     /// Logins by registry (`docker.io`), each as a client sends it to pull an image.

@@ -11,7 +11,7 @@ use crate::files::tree;
 impl Engine {
     /// The size of all layers, and the images with the size that each shares with others.
     pub async fn image_usage(&self) -> Result<(u64, Value)> {
-        let mut images = self.images(true, &Filters::default()).await?;
+        let mut images = self.images(false, &Filters::default()).await?;
         let total = self.add_shared_sizes(&mut images)?;
         Ok((total, json!(images)))
     }
@@ -20,7 +20,12 @@ impl Engine {
     pub fn add_shared_sizes(&self, images: &mut [image::Summary]) -> Result<u64> {
         let store = &self.inner.images;
         let mut users: BTreeMap<String, usize> = BTreeMap::new();
+        let parents = store.parents();
         for image in store.all() {
+            // It is not listed, and its child has all its layers.
+            if parents.contains(&image.id) && !store.is_named(&image.id) {
+                continue;
+            }
             for layer in BTreeSet::from_iter(image.parsed()?.rootfs.diff_ids) {
                 *users.entry(layer).or_default() += 1;
             }

@@ -24,8 +24,8 @@ pub fn plain(stream: &[u8], limit: u64) -> Option<Vec<u8>> {
     Some(plain)
 }
 
-/// Unpacks a layer's tar into the folder `tree`. Returns its digest.
-pub fn unpack_layer(tar: &[u8], tree: &Path, split: &Path) -> io::Result<String> {
+/// Unpacks a layer's tar into the folder `tree`.
+pub fn unpack_layer(tar: &[u8], tree: &Path, split: &Path) -> io::Result<()> {
     let options = unpack::Options {
         prefix: Path::new(""),
         whiteouts: true,
@@ -33,7 +33,7 @@ pub fn unpack_layer(tar: &[u8], tree: &Path, split: &Path) -> io::Result<String>
         owner: None,
         keep_folders: false,
     };
-    unpack::unpack(tar, &Root::open(tree)?, options).map(|unpacked| unpacked.digest)
+    unpack::unpack(tar, &Root::open(tree)?, options).map(drop)
 }
 
 /// Restores the layer's tar.
@@ -45,13 +45,9 @@ pub fn assemble(split: &Path, tree: &Path) -> io::Result<Vec<u8>> {
 
 /// `docker load` with layers in the folder `layers`. Returns each image's names, and its layers with whether they are stored.
 #[expect(clippy::type_complexity, reason = "one caller")]
-pub fn load(
-    tar: &[u8],
-    layers: &Path,
-    spool: &Path,
-) -> Result<Vec<(Vec<(String, bool)>, Vec<String>)>> {
+pub fn load(tar: &[u8], layers: &Path) -> Result<Vec<(Vec<(String, bool)>, Vec<String>)>> {
     let layers = Layers::open(layers.to_owned())?;
-    let found = load::load(&layers, tar, spool, &[])?;
+    let found = load::load(&layers, tar, &[])?;
     Ok(found
         .into_iter()
         .map(|image| {

@@ -13,6 +13,7 @@
 //! few requests on `reqwest`, which brings proxies and connection pools.
 
 mod auth;
+mod download;
 mod endpoint;
 mod error;
 #[cfg(feature = "fuzzing")]
@@ -27,6 +28,7 @@ mod tokens;
 mod upload;
 
 pub use auth::Credentials;
+pub use download::Download;
 pub use endpoint::Settings;
 pub use error::{Error, Result};
 pub use manifest::{Descriptor, Fetched, Manifest, digest, is_digest};

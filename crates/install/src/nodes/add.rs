@@ -112,7 +112,6 @@ impl Add {
                     .ask(Request::Api(ApiCall::new("POST", "/pontoon/anywhere/on")))
                     .await?;
             }
-            remote.ask(Request::AddBuilder).await?;
             remote.ask(Request::Keep).await
         };
         if let Err(error) = start.await {
@@ -241,7 +240,6 @@ impl Add {
         remote.ask(Request::Keep).await?;
         if self.as_managers {
             self.promote(swarm.manager, &remote.name, id).await?;
-            remote.ask(Request::AddBuilder).await?;
         }
         let spec = swarm.manager.node(id).await?.spec;
         if new_id.is_some() {

@@ -1,4 +1,4 @@
-//! The classic builder keeps the output of steps apart from buildah's messages.
+//! The classic builder shows the output of steps as it is.
 
 use crate::common::{Shell as _, TestLab};
 
@@ -31,13 +31,12 @@ fn output_of_steps_is_shown_as_it_is() {
     let failed = build("FROM busybox\nRUN echo -n one\nRUN echo Error: two; exit 3\n");
     let blame = "The command '/bin/sh -c echo Error: two; exit 3' returned";
     assert!(failed.stderr.contains(blame), "{failed:?}");
-    assert!(!failed.stdout.contains("STEP"), "{failed:?}");
 
     // `ONBUILD` and a label add steps that the Dockerfile does not have.
     h1.ok("printf 'FROM busybox\\nONBUILD RUN true\\n' | DOCKER_BUILDKIT=0 docker build -t base -");
     let shown = h1.ok("printf 'from base\\nRUN echo -n x\\nFROM base\\nCOPY --from=0 /bin/busybox /x\\n' | DOCKER_BUILDKIT=0 docker build --label a=b -");
     assert!(
-        !shown.contains("STEP") && !shown.contains("COMMIT"),
+        shown.contains("# Executing 1 build trigger") && shown.contains("Step 5/5 : LABEL a=b"),
         "{shown}"
     );
     lab.assert_clean();

@@ -1,4 +1,4 @@
-//! crun and buildah in the versions of other distributions, and the programs that BuildKit needs.
+//! crun in the versions of other distributions, and the programs that BuildKit needs.
 
 use std::path::{Path, PathBuf};
 
@@ -61,59 +61,6 @@ fn execs_end_with_their_exit_codes_or_say_why_they_cannot_start() {
     assert_eq!(h1.ok("docker logs once"), "hello");
     assert_eq!(h1.sh("docker run --rm busybox bash").status, 127);
     lab.assert_clean();
-}
-
-fn check_buildah(name: &str, bin: &str) {
-    let Some(dir) = unpacked(name) else { return };
-    let lab = TestLab::without_daemons(&[1]);
-    let [h1] = lab.hosts();
-    start_with_programs(&h1, &dir.join(bin));
-    h1.ok("docker network create inner");
-    run(&h1, "web", "--network inner");
-    let build = |steps: &str| {
-        h1.sh(&format!(
-            "printf 'FROM busybox\\n{steps}\\n' | DOCKER_BUILDKIT=0 docker build -t app \
-             --network inner --add-host extra:192.0.2.7 -"
-        ))
-    };
-    let confinement = "grep -e CapEff -e Seccomp: /proc/self/status";
-    let steps = format!("RUN ping -c 1 web && grep extra /etc/hosts && {confinement} >/confined");
-    let built = build(&steps);
-    assert_eq!(built.status, 0, "{built:?}");
-    assert!(built.stdout.contains("Step 2/2 : RUN"), "{built:?}");
-    assert_eq!(
-        h1.ok("docker run --rm app cat /confined"),
-        h1.ok(&format!("docker exec web {confinement}"))
-    );
-    assert!(build(&steps).stdout.contains("Using cache"));
-    assert_eq!(build("HEALTHCHECK CMD true").status, 0);
-    h1.ok("printf 'FROM app\\nENV A=1\\n' | DOCKER_BUILDKIT=0 docker build --no-cache -t child -");
-    assert_eq!(
-        inspect(&h1, "child", "{{.Config.Healthcheck.Test}}"),
-        "[CMD-SHELL true]"
-    );
-    let failed = build("COPY --link Dockerfile /");
-    assert!(
-        failed.stderr.contains("--link needs BuildKit"),
-        "{failed:?}"
-    );
-    let failed = build("RUN exit 7");
-    assert_eq!(failed.status, 7, "{failed:?}");
-    let failed = build("COPY nosuch /");
-    assert!(failed.stderr.contains("nosuch"), "{failed:?}");
-    lab.assert_clean();
-}
-
-/// No package source of the tests has Ubuntu 22.04's 1.23. This version lacks `--identity-label`
-/// and `--no-hosts` too, and has the same form of errors.
-#[lab::test(full)]
-fn buildah_1_24_builds_without_the_newer_flags() {
-    check_buildah("buildah-1.24", "bin");
-}
-
-#[lab::test(full)]
-fn buildah_1_39_builds_without_netavark() {
-    check_buildah("buildah-1.39", "usr/bin");
 }
 
 #[lab::test(full)]

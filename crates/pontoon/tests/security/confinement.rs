@@ -116,11 +116,12 @@ fn build_steps_are_confined_like_containers() {
         std::fs::write(format!("{dir}/Dockerfile"), dockerfile).unwrap();
         host.sh(&format!("docker build --network none -t built {dir}"))
     };
-    let mut built = build("--network=host");
-    // Old versions of buildah refuse the flag.
-    if built.stderr.contains("RUN --network needs BuildKit") {
-        built = build("");
-    }
+    let refused = build("--network=host").stderr;
+    assert!(
+        refused.contains("RUN --network needs BuildKit"),
+        "{refused}"
+    );
+    let built = build("");
     assert_eq!(built.status, 0, "{}", built.stderr);
     assert_eq!(
         host.ok("docker run --rm --network none built cat /seen"),

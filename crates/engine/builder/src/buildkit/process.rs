@@ -143,7 +143,6 @@ async fn prepare(
     }
     let confinement = Confinement::new(engine, sandbox, HostConfig::default())
         .await?
-        .for_buildkit(sandbox.file("resolv.conf"))
         .save(&cache.state)?;
     let file = cache.state.join("buildkitd.toml");
     let gateway = engine.host_gateway().first().copied();

@@ -1,291 +1,310 @@
-//! Finds the images that a Dockerfile needs. The parser is a library; the builder gets the
-//! Dockerfile with ids in place of names, so that it never looks a name up itself.
+//! Divides a Dockerfile into its instructions, and refuses those that the classic builder cannot carry out.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
-
-use engine::toolkit::syntax::{EXPANSION_LIMIT, expand, split_words};
-use engine_types::syntax::parse_duration;
+use engine::toolkit::syntax::split_words;
 use engine_types::{Error, Result};
-use parse_dockerfile::{Command, Dockerfile, Flag, Instruction};
 
-use super::output::needs_buildkit;
-
-/// Limit for the instructions of a Dockerfile.
 const MAX_INSTRUCTIONS: usize = 10_000;
 
-/// An image's name, and where it stands in the Dockerfile.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ImageName {
-    pub name: String,
-    pub span: Range<usize>,
+/// The instructions with their flags. The engine reads those of `HEALTHCHECK`, and `ONBUILD` has none of its own.
+const INSTRUCTIONS: [(&str, &[&str]); 18] = [
+    ("ADD", &["chmod", "chown"]),
+    ("ARG", &[]),
+    ("CMD", &[]),
+    ("COPY", &["chmod", "chown", "from"]),
+    ("ENTRYPOINT", &[]),
+    ("ENV", &[]),
+    ("EXPOSE", &[]),
+    ("FROM", &["platform"]),
+    ("HEALTHCHECK", &[]),
+    ("LABEL", &[]),
+    ("MAINTAINER", &[]),
+    ("ONBUILD", &[]),
+    ("RUN", &[]),
+    ("SHELL", &[]),
+    ("STOPSIGNAL", &[]),
+    ("USER", &[]),
+    ("VOLUME", &[]),
+    ("WORKDIR", &[]),
+];
+
+#[rustfmt::skip]
+const FLAGS_OF_BUILDKIT: [&str; 10] =
+    ["checksum", "device", "exclude", "keep-git-dir", "link", "mount", "network", "parents", "security", "unpack"];
+
+#[derive(Debug)]
+pub(super) struct Dockerfile {
+    pub escape: char,
+    pub instructions: Vec<Instruction>,
 }
 
-/// The images and steps of a Dockerfile.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Outline {
-    pub images: Vec<ImageName>,
-    /// Number of instructions from the first `FROM` on.
-    pub steps: usize,
-    pub health: Health,
-    /// Where `--start-interval` stands, which older versions of buildah refuse.
-    start_intervals: Vec<Range<usize>>,
+pub(super) struct Instruction {
+    /// In upper case.
+    pub name: String,
+    flags: Vec<(String, String)>,
+    /// What follows the flags.
+    pub arguments: String,
+    /// All of it, on one line.
+    pub text: String,
 }
 
-/// Where the start interval of a stage's health check comes from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Health {
-    /// Nanoseconds, or 0 for none.
-    Own(i64),
-    /// A position in [`Outline::images`].
-    OfImage(usize),
-}
-
-impl Default for Health {
-    fn default() -> Self {
-        Self::Own(0)
-    }
-}
-
-/// Reads a Dockerfile. `build_args` and `target` are those of `docker build`.
-pub(super) fn outline(
-    text: &str,
-    build_args: &BTreeMap<String, String>,
-    target: &str,
-) -> Result<Outline> {
-    let parsed = parse_dockerfile::parse(text)
-        .map_err(|error| Error::invalid(format!("dockerfile parse error: {error}")))?;
-    if parsed.instructions.len() > MAX_INSTRUCTIONS {
-        return Err(Error::invalid(format!(
-            "the Dockerfile has more than {MAX_INSTRUCTIONS} instructions"
-        )));
-    }
-    refuse_here_documents(&parsed)?;
-    let mut room = EXPANSION_LIMIT;
-    let args = global_args(&parsed, build_args, &mut room)?;
-    let mut outline = Outline::default();
-    let mut stages: Vec<String> = Vec::new();
-    let mut checks: Vec<Health> = Vec::new();
-    for instruction in &parsed.instructions {
-        if let Instruction::From(from) = instruction {
-            let name = expand(&from.image.value, &args, &mut room)?;
-            if name.is_empty() {
+impl Dockerfile {
+    pub fn parse(text: &str) -> Result<Self> {
+        let escape = escape_of(text)?;
+        let mut instructions = Vec::new();
+        let is_code = |(_, line): &(usize, &str)| {
+            !matches!(line.trim_start().chars().next(), None | Some('#'))
+        };
+        let mut lines = (1..).zip(text.lines()).filter(is_code);
+        let mut has_stage = false;
+        while let Some((number, mut line)) = lines.next() {
+            let mut whole = String::new();
+            while let Some(start) = continued(line, escape) {
+                whole += start;
+                line = lines.next().map_or("", |(_, line)| line);
+            }
+            whole += line;
+            let at_line =
+                |error: Error| error.context(format!("dockerfile parse error on line {number}"));
+            let instruction = Instruction::parse(whole.trim()).map_err(at_line)?;
+            has_stage |= instruction.name == "FROM";
+            if !has_stage && instruction.name != "ARG" {
+                return Err(at_line(Error::invalid("no build stage in current context")));
+            }
+            instructions.push(instruction);
+            if instructions.len() > MAX_INSTRUCTIONS {
                 return Err(Error::invalid(format!(
-                    "base name ({}) should not be blank",
-                    from.image.value
+                    "the Dockerfile has more than {MAX_INSTRUCTIONS} instructions"
                 )));
             }
-            let earlier = stages
-                .iter()
-                .rposition(|stage| stage.eq_ignore_ascii_case(&name));
-            checks.push(match earlier {
-                Some(stage) => checks[stage],
-                None if name == "scratch" => Health::default(),
-                None => {
-                    let span = from.image.span.clone();
-                    outline.images.push(ImageName { name, span });
-                    Health::OfImage(outline.images.len() - 1)
-                }
-            });
-            let stage = from.as_.as_ref().map(|(_, name)| &name.value);
-            stages.push(stage.map_or(String::new(), |name| name.to_ascii_lowercase()));
         }
-        if let (Instruction::Healthcheck(check), Some(health)) = (instruction, checks.last_mut()) {
-            *health = Health::default();
-            for flag in check
-                .options
-                .iter()
-                .filter(|flag| flag.name.value == "start-interval")
-            {
-                let value = flag.value.as_ref();
-                let value =
-                    value.and_then(|value| Some((parse_duration(&value.value)?, value.span.end)));
-                let value = value.filter(|(interval, _)| *interval >= 0);
-                let (interval, end) = value.ok_or_else(|| {
-                    Error::invalid("HEALTHCHECK --start-interval needs a duration, such as 5s")
-                })?;
-                *health = Health::Own(interval);
-                outline.start_intervals.push(flag.flag_span().start..end);
-            }
+        if instructions.is_empty() {
+            return Err(Error::invalid("file with no instructions"));
         }
-        outline.steps += usize::from(!stages.is_empty());
-        let flags: &[Flag<'_>] = match instruction {
-            Instruction::Copy(copy) => &copy.options,
-            Instruction::Run(run) => &run.options,
-            _ => &[],
-        };
-        let sources = flags.iter().filter_map(|flag| source_image(text, flag));
-        outline.images.extend(sources.filter(|image| {
-            image.name.parse::<usize>().is_err()
-                && !stages.contains(&image.name.to_ascii_lowercase())
-        }));
+        Ok(Self {
+            escape,
+            instructions,
+        })
     }
-    let built = stages
-        .iter()
-        .rposition(|stage| target.is_empty() || stage.eq_ignore_ascii_case(target));
-    outline.health = built.map_or_default(|stage| checks[stage]);
-    Ok(outline)
 }
 
-/// Replaces the names by `ids`, which are in the order of [`Outline::images`], and removes
-/// `--start-interval`.
-pub(super) fn for_buildah(text: &str, outline: &Outline, ids: &[String]) -> String {
-    let names = outline
-        .images
-        .iter()
-        .zip(ids)
-        .map(|(image, id)| (&image.span, id.as_str()));
-    let mut edits: Vec<_> = names
-        .chain(outline.start_intervals.iter().map(|span| (span, "")))
-        .collect();
-    edits.sort_by_key(|(span, _)| std::cmp::Reverse(span.start));
-    let mut replaced = text.to_owned();
-    for (span, new) in edits {
-        replaced.replace_range(span.clone(), new);
-    }
-    replaced
-}
-
-/// The image in `COPY --from=image` or `RUN --mount=type=bind,from=image`.
-fn source_image(text: &str, flag: &Flag<'_>) -> Option<ImageName> {
-    let span = flag.value.as_ref()?.span.clone();
-    let value = text.get(span.clone())?;
-    let mut start = span.start;
-    if flag.name.value == "from" {
-        let name = value.to_owned();
-        return Some(ImageName { name, span });
-    }
-    for field in value.split(',') {
-        if let Some(name) = field.strip_prefix("from=")
-            && flag.name.value == "mount"
-        {
-            let start = start + "from=".len();
-            let span = start..start + name.len();
-            let name = name.to_owned();
-            return Some(ImageName { name, span });
-        }
-        start += field.len() + 1;
-    }
-    None
-}
-
-/// Refuses here-documents, as Docker's classic builder does. Old versions of buildah would take the
-/// document's lines for instructions.
-fn refuse_here_documents(parsed: &Dockerfile<'_>) -> Result<()> {
-    let has_one = parsed.instructions.iter().any(|instruction| {
-        let copies = |sources: &[parse_dockerfile::Source<'_>]| {
-            let is_document = |source| matches!(source, &parse_dockerfile::Source::HereDoc(_));
-            sources.iter().any(is_document)
-        };
-        match instruction {
-            Instruction::Run(run) => {
-                let shell =
-                    matches!(&run.arguments, Command::Shell(line) if line.value.starts_with("<<"));
-                !run.here_docs.is_empty() || shell
-            }
-            Instruction::Copy(copy) => copies(&copy.src),
-            Instruction::Add(add) => copies(&add.src),
-            _ => false,
-        }
+/// Reads the directives at the top, such as ``# escape=` ``.
+fn escape_of(text: &str) -> Result<char> {
+    let directives = text.lines().map_while(|line| {
+        let (name, value) = line.trim().strip_prefix('#')?.split_once('=')?;
+        let name = name.trim().to_ascii_lowercase();
+        matches!(&*name, "syntax" | "escape" | "check").then_some((name, value.trim()))
     });
-    if has_one {
-        return Err(Error::invalid(needs_buildkit("a here-document (<<EOF)")));
+    match directives.filter(|(name, _)| name == "escape").last() {
+        None | Some((_, "\\")) => Ok('\\'),
+        Some((_, "`")) => Ok('`'),
+        Some((_, other)) => Err(Error::invalid(format!(
+            "invalid escape token '{other}' does not match ` or \\"
+        ))),
+    }
+}
+
+/// The line without its last character, if that joins it to the next one.
+fn continued(line: &str, escape: char) -> Option<&str> {
+    let start = line
+        .trim_end_matches([' ', '\t', '\r'])
+        .strip_suffix(escape)?;
+    (!start.ends_with(escape)).then_some(start)
+}
+
+impl Instruction {
+    pub fn parse(text: &str) -> Result<Self> {
+        let (written, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
+        let name = written.to_ascii_uppercase();
+        let Some((_, known)) = INSTRUCTIONS.iter().find(|(known, _)| *known == name) else {
+            return Err(Error::invalid(format!(
+                "unknown instruction: {written:.100}"
+            )));
+        };
+        let mut rest = rest.trim_start();
+        let mut flags: Vec<(String, String)> = Vec::new();
+        while name != "HEALTHCHECK"
+            && let Some(word) = split_words(rest).next()
+            && let Some(flag) = word.strip_prefix("--")
+        {
+            rest = rest[word.len()..].trim_start();
+            if flag.is_empty() {
+                break;
+            }
+            let (flag, value) = flag.split_once('=').unwrap_or((flag, ""));
+            if FLAGS_OF_BUILDKIT.contains(&flag) {
+                return Err(needs_buildkit(&format!("{name} --{flag}")));
+            }
+            if !known.contains(&flag) {
+                return Err(Error::invalid(format!(
+                    "unknown flag of {name}: --{flag:.100}"
+                )));
+            }
+            if value.is_empty() || flags.iter().any(|(earlier, _)| earlier == flag) {
+                return Err(Error::invalid(format!(
+                    "{name} --{flag} needs exactly one value"
+                )));
+            }
+            flags.push((flag.to_owned(), value.to_owned()));
+        }
+        let instruction = Self {
+            name,
+            flags,
+            arguments: rest.to_owned(),
+            text: text.to_owned(),
+        };
+        instruction.check_arguments()?;
+        Ok(instruction)
+    }
+
+    fn check_arguments(&self) -> Result<()> {
+        let name = self.name.as_str();
+        let words = Vec::from_iter(split_words(&self.arguments));
+        if words.is_empty() {
+            return Err(Error::invalid(format!(
+                "{name} requires at least one argument"
+            )));
+        }
+        if name == "FROM" && words.len() > 1 && !self.stage_name().is_some_and(is_stage_name) {
+            return Err(Error::invalid(
+                "FROM takes an image, and perhaps AS and a name that begins with a letter",
+            ));
+        }
+        if name == "ONBUILD" {
+            // Its flags are for the builder that will carry it out.
+            return check_trigger(&self.arguments);
+        }
+        let is_document = |word: &&&str| {
+            let name = word
+                .trim_start_matches(|c: char| c.is_ascii_digit())
+                .strip_prefix("<<");
+            name.is_some_and(|name| !name.is_empty() && !name.contains('<'))
+        };
+        if matches!(name, "ADD" | "COPY" | "RUN")
+            && self.list().is_none()
+            && let Some(document) = words.iter().find(is_document)
+        {
+            return Err(needs_buildkit(&format!(
+                "a here-document ({document:.100})"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Parses what follows an `ONBUILD`.
+    pub fn parse_trigger(text: &str) -> Result<Self> {
+        check_trigger(text)?;
+        Self::parse(text)
+    }
+
+    /// A `LABEL` with exactly this key and value.
+    pub fn label(key: &str, value: &str, escape: char) -> Self {
+        let quoted = |text: &str| {
+            let is_special = |c: char| c == escape || matches!(c, '"' | '$');
+            let escaped = text
+                .chars()
+                .flat_map(|c| is_special(c).then_some(escape).into_iter().chain([c]));
+            format!("\"{}\"", String::from_iter(escaped))
+        };
+        Self {
+            name: "LABEL".to_owned(),
+            flags: Vec::new(),
+            arguments: format!("{}={}", quoted(key), quoted(value)),
+            text: format!("LABEL {key}={value}"),
+        }
+    }
+
+    pub fn flag(&self, name: &str) -> Option<&str> {
+        let (_, value) = self.flags.iter().find(|(own, _)| own == name)?;
+        Some(value)
+    }
+
+    /// The arguments, if they are a JSON list.
+    pub fn list(&self) -> Option<Vec<String>> {
+        serde_json::from_str(&self.arguments).ok()
+    }
+
+    /// The name in `FROM image AS name`.
+    pub fn stage_name(&self) -> Option<&str> {
+        match Vec::from_iter(self.arguments.split_whitespace())[..] {
+            [_, word, name] if self.name == "FROM" && word.eq_ignore_ascii_case("as") => Some(name),
+            _ => None,
+        }
+    }
+}
+
+fn check_trigger(text: &str) -> Result<()> {
+    let name = text
+        .split_whitespace()
+        .next()
+        .unwrap_or_default()
+        .to_ascii_uppercase();
+    if matches!(&*name, "FROM" | "MAINTAINER" | "ONBUILD") {
+        return Err(Error::invalid(format!(
+            "{name} isn't allowed as an ONBUILD trigger"
+        )));
     }
     Ok(())
 }
 
-/// Values of the arguments before the first `FROM`, which names of images may use.
-fn global_args(
-    parsed: &Dockerfile<'_>,
-    build_args: &BTreeMap<String, String>,
-    room: &mut usize,
-) -> Result<BTreeMap<String, String>> {
-    let host = registry::Platform::host();
-    let mut args: BTreeMap<String, String> = ["TARGET", "BUILD"]
-        .iter()
-        .flat_map(|kind| {
-            [
-                (format!("{kind}PLATFORM"), host.to_string()),
-                (format!("{kind}OS"), "linux".to_owned()),
-                (format!("{kind}ARCH"), host.architecture.clone()),
-            ]
-        })
-        .collect();
-    for arg in parsed.global_args() {
-        for definition in split_words(&arg.arguments.value) {
-            let (name, default) = match definition.split_once('=') {
-                Some((name, default)) => (name, Some(default)),
-                None => (definition, None),
-            };
-            let value = match (build_args.get(name), default) {
-                (Some(value), _) => value.clone(),
-                (None, Some(default)) => expand(default, &args, room)?,
-                (None, None) => continue,
-            };
-            args.insert(name.to_owned(), value);
-        }
-    }
-    Ok(args)
+fn is_stage_name(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
+}
+
+pub(super) fn needs_buildkit(feature: &str) -> Error {
+    Error::invalid(format!("{feature} needs BuildKit: build with buildx"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const MULTI_STAGE: &str = "\
-# syntax=docker/dockerfile:1
-ARG BASE=alpine
-ARG VERSION=3
-FROM ${BASE}:$VERSION AS Alpine
-RUN --mount=type=bind,from=busybox,target=/b true
-FROM alpine
-COPY --from=alpine /a /
-COPY --chown=1:1 --from=nginx:1 /a /
-COPY --from=0 /a /
-FROM scratch
-";
-
-    #[test]
-    fn images_of_a_dockerfile_are_found_and_replaced() {
-        let args = BTreeMap::from([("VERSION".to_owned(), "4".to_owned())]);
-        let outline = outline(MULTI_STAGE, &args, "").unwrap();
-        let names: Vec<&str> = outline.images.iter().map(|i| i.name.as_str()).collect();
-        assert_eq!(names, ["alpine:4", "busybox", "nginx:1"]);
-        assert_eq!(outline.steps, 7);
-        let ids = ["id1", "id2", "id3"].map(str::to_owned);
-        let replaced = for_buildah(MULTI_STAGE, &outline, &ids);
-        assert!(replaced.contains("FROM id1 AS Alpine\nRUN --mount=type=bind,from=id2,target"));
-        assert!(replaced.contains("FROM alpine\n") && replaced.contains("--from=id3 /a"));
+    fn texts(dockerfile: &str) -> Vec<String> {
+        let parsed = Dockerfile::parse(dockerfile).unwrap();
+        Vec::from_iter(parsed.instructions.into_iter().map(|one| one.text))
     }
 
     #[test]
-    fn a_stage_inherits_the_start_interval_of_a_health_check() {
-        let text = "FROM a AS plain\nFROM b AS one\nHEALTHCHECK --start-interval=2s --retries=1 CMD x\n\
-                    FROM one AS other\nHEALTHCHECK CMD y\nFROM one\n";
-        let read = |target| outline(text, &BTreeMap::new(), target).unwrap();
-        assert_eq!(read("").health, Health::Own(2_000_000_000));
-        assert_eq!(read("other").health, Health::Own(0));
-        assert_eq!(read("plain").health, Health::OfImage(0));
-        let replaced = for_buildah(text, &read(""), &["1".into(), "2".into()]);
-        assert!(
-            replaced.contains("2 AS one\nHEALTHCHECK  --retries=1 CMD"),
-            "{replaced}"
+    fn lines_are_joined_across_comments_and_empty_lines() {
+        let dockerfile = "# syntax=x\r\n  from a\r\nRUN one \\ \r\n  # why\r\n\r\n  two\\\r\nthree\nRUN a\\\\\nRUN end \\";
+        assert_eq!(
+            texts(dockerfile),
+            ["from a", "RUN one   twothree", "RUN a\\\\", "RUN end"]
+        );
+        assert_eq!(
+            texts("#escape = `\nFROM a\nRUN c:\\ `\n d\nRUN e\\"),
+            ["FROM a", "RUN c:\\  d", "RUN e\\"]
+        );
+        assert_eq!(
+            texts("# first\n#escape=`\nFROM a\nRUN b`"),
+            ["FROM a", "RUN b`"]
         );
     }
 
     #[test]
-    fn faulty_dockerfiles_are_refused() {
-        let doubling = format!("ARG A=x\n{}FROM a\n", "ARG A=$A$A\n".repeat(26));
-        let long = "FROM a\n".repeat(MAX_INSTRUCTIONS + 1);
-        for (text, expected) in [
-            (doubling.as_str(), "grow too large"),
-            (long.as_str(), "more than 10000 instructions"),
-            ("FROM a\nNOPE x\n", "parse error"),
-            ("FROM a\nRUN <<EOF\nls\nEOF\n", "needs BuildKit"),
-            ("FROM $NONE\n", "should not be blank"),
+    fn mistakes_are_named_with_their_line() {
+        for (line, expected) in [
+            ("NOPE x", "line 2: unknown instruction: NOPE"),
+            ("COPY --form=a b c", "unknown flag of COPY: --form"),
+            (
+                "COPY --from=a --from=b c d",
+                "COPY --from needs exactly one value",
+            ),
+            (
+                "RUN --mount=type=cache,target=/x true",
+                "RUN --mount needs BuildKit",
+            ),
+            ("RUN cat <<EOF", "a here-document (<<EOF) needs BuildKit"),
+            ("FROM a AS 1st", "a name that begins with a letter"),
+            ("ONBUILD FROM a", "FROM isn't allowed"),
+            ("WORKDIR", "WORKDIR requires at least one argument"),
         ] {
-            let error = outline(text, &BTreeMap::new(), "").unwrap_err().message;
-            assert!(error.contains(expected), "{error}");
+            let error = Dockerfile::parse(&format!("FROM a\n{line}")).unwrap_err();
+            assert!(error.message.contains(expected), "{line}: {error}");
         }
+        texts("FROM a\nRUN echo '<<EOF' $((1<<2)); cat <<<text\nONBUILD RUN --mount=x y");
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
-use engine_types::Result;
+use engine_types::{Error, Result};
 use tokio::sync::mpsc;
 
 use crate::error::Doing;
@@ -46,7 +46,7 @@ pub(crate) struct ChunkWriter {
     buffer: Vec<u8>,
 }
 
-const CHUNK: usize = 64 << 10;
+const CHUNK: usize = 128 << 10;
 
 impl ChunkWriter {
     pub fn new(chunks: mpsc::Sender<Result<Bytes>>) -> Self {
@@ -87,4 +87,32 @@ impl Write for ChunkWriter {
             .blocking_send(Ok(chunk))
             .map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
+}
+
+/// Runs `write` on a thread of its own, and `read` on what that writes. The writer's error reaches the reader, and
+/// is the result if it is one of this host.
+pub(crate) fn piped<T>(
+    write: impl FnOnce(&mut ChunkWriter) -> io::Result<()> + Send,
+    read: impl FnOnce(ChunkReader) -> Result<T>,
+) -> Result<T> {
+    let (send, receive) = mpsc::channel(8);
+    std::thread::scope(|scope| {
+        let writer = std::thread::Builder::new().spawn_scoped(scope, || {
+            let mut out = ChunkWriter::new(send);
+            let written = write(&mut out);
+            let own = written
+                .as_ref()
+                .err()
+                .filter(|error| error.raw_os_error().is_some())
+                .map(Error::system);
+            out.finish(written.map_err(Error::system));
+            own
+        });
+        let writer = writer.doing("start a thread")?;
+        let result = read(ChunkReader::new(receive));
+        let own = writer
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        own.map_or(result, Err)
+    })
 }

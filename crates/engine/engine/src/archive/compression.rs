@@ -11,7 +11,7 @@ use crate::error::Doing;
 const XZ_MEMORY: u64 = 160 << 20;
 
 /// Decompresses a stream of gzip, zstd, xz or bzip2. Other streams are passed on as they are.
-pub(crate) fn reader<'a>(stream: impl Read + 'a) -> Result<Box<dyn Read + 'a>> {
+pub(crate) fn reader<'a>(stream: impl Read + Send + 'a) -> Result<Box<dyn Read + Send + 'a>> {
     let what = "read the archive";
     let mut stream = BufReader::with_capacity(64 << 10, stream);
     // `fill_buf` may return fewer bytes than the longest magic number has: read them explicitly.

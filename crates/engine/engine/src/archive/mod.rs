@@ -2,8 +2,10 @@
 
 pub(crate) mod chunks;
 pub(crate) mod compression;
+pub(crate) mod entries;
 pub(crate) mod flatten;
 mod folder_times;
+pub(crate) mod gzip;
 mod header;
 pub(crate) mod pack;
 #[cfg(test)]

@@ -13,11 +13,24 @@ use crate::files::overlay;
 use crate::files::tree::{Entry, walk};
 
 /// Attribute with a program's capabilities. Without it, `ping` would need root.
-const CAPABILITIES: &str = "security.capability";
+pub(crate) const CAPABILITIES: &str = "security.capability";
 
 /// Writes the tree `top`. Its entries are named `path` and below, letter for letter: `.` gives `./` and `./file`.
 pub(crate) fn write(top: &Node, path: &Path, out: &mut impl Write) -> io::Result<()> {
-    let mut archive = Archive::new(out);
+    write_with_mode(top, path, None, out)
+}
+
+/// Like [`write()`]. With a mode, all entries have that one.
+pub(crate) fn write_with_mode(
+    top: &Node,
+    path: &Path,
+    mode: Option<u32>,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    let mut archive = Archive {
+        mode,
+        ..Archive::new(out)
+    };
     walk(top, path, |entry| archive.add(entry))?;
     archive.tar.finish()
 }
@@ -46,6 +59,7 @@ pub(crate) fn write_layer(upper: &Path, out: &mut impl Write) -> io::Result<()> 
 struct Archive<W: Write> {
     tar: tar::Builder<W>,
     links: HardLinks,
+    mode: Option<u32>,
 }
 
 impl<W: Write> Archive<W> {
@@ -53,6 +67,7 @@ impl<W: Write> Archive<W> {
         Self {
             tar: tar::Builder::new(out),
             links: HardLinks::default(),
+            mode: None,
         }
     }
 
@@ -96,7 +111,7 @@ impl<W: Write> Archive<W> {
         let Entry { node, path, .. } = entry;
         let (stat, kind) = (&node.stat, node.kind());
         let mut header = tar::Header::new_gnu();
-        header.set_mode(stat.st_mode & 0o7777);
+        header.set_mode(self.mode.unwrap_or(stat.st_mode & 0o7777));
         header.set_uid(u64::from(stat.st_uid));
         header.set_gid(u64::from(stat.st_gid));
         header.set_mtime(u64::try_from(stat.st_mtime).unwrap_or(0));

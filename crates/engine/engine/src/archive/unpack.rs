@@ -6,7 +6,7 @@
 
 use std::ffi::OsStr;
 use std::io::{self, Read, Seek as _};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd as _};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,6 @@ use disk::{is_mount_point, remove_tree};
 use engine_types::Error;
 use rustix::fs::{self, AtFlags, FileType, Mode};
 use rustix::io::Errno;
-use sha2::{Digest, Sha256};
 
 use super::folder_times::FolderTimes;
 use super::header::{self, Header, Kind};
@@ -22,18 +21,20 @@ use super::tar_split;
 use crate::files::node::Node;
 use crate::files::overlay::{is_whiteout, opaque_attribute};
 use crate::files::root::{Place, Root, clean};
+use crate::files::trash;
 use crate::user_namespace::in_user_namespace;
 
 /// Limit for what follows the end mark. Writers pad an archive to their block size.
-const PADDING_LIMIT: u64 = 64 << 20;
+pub(super) const PADDING_LIMIT: u64 = 64 << 20;
 /// A file of this size or more is compared with the free space before it is written.
 const LARGE_FILE: u64 = 64 << 20;
+/// A layer is synced at its end. The disk begins with files of this size at once, and with larger ones in such pieces.
+const EARLY_FILE: u64 = 256 << 10;
+const WRITE_BACK: u64 = 8 << 20;
 
-/// Digest and sizes of a stream that was unpacked.
+/// The sizes of a stream that was unpacked.
 #[derive(Debug)]
 pub(crate) struct Unpacked {
-    /// Hex SHA-256 of the whole uncompressed stream.
-    pub digest: String,
     /// Length of the uncompressed stream.
     pub tar_size: u64,
     /// Bytes of file contents.
@@ -85,6 +86,7 @@ pub(crate) fn unpack(stream: impl Read, root: &Root, options: Options<'_>) -> io
         distinct: options.split.is_some(),
         folder_times: FolderTimes::default(),
         content_size: 0,
+        last_folder: None,
     };
     let mut tape = Tape::new(stream, options.split);
     while let Some(header) = header::read(&mut tape)? {
@@ -100,6 +102,11 @@ pub(crate) fn unpack(stream: impl Read, root: &Root, options: Options<'_>) -> io
     }
     unpacker.folder_times.finish(root)?;
     tape.finish(unpacker.content_size)
+}
+
+/// Whether a stream begins like a tar with at least one entry.
+pub(crate) fn is_tar(mut stream: impl Read) -> bool {
+    matches!(header::read(&mut stream), Ok(Some(_)))
 }
 
 /// Records how to restore a tar from files that another program has unpacked.
@@ -120,10 +127,9 @@ pub(crate) fn describe(stream: impl Read, split: tar_split::Writer) -> io::Resul
     tape.finish(content_size)
 }
 
-/// Passes a stream on, hashes it, and records everything except file contents.
+/// Passes a stream on, and records everything except file contents.
 struct Tape<R> {
     inner: R,
-    hasher: Sha256,
     total: u64,
     split: Option<tar_split::Writer>,
     buffer: Vec<u8>,
@@ -133,7 +139,6 @@ impl<R: Read> Tape<R> {
     fn new(inner: R, split: Option<tar_split::Writer>) -> Self {
         Self {
             inner,
-            hasher: Sha256::new(),
             total: 0,
             split,
             buffer: vec![0; 128 << 10],
@@ -141,7 +146,7 @@ impl<R: Read> Tape<R> {
     }
 
     fn finish(mut self, content_size: u64) -> io::Result<Unpacked> {
-        // The digest includes what follows the end mark.
+        // A layer's digest includes what follows the end mark.
         if io::copy(&mut (&mut self).take(PADDING_LIMIT), &mut io::sink())? == PADDING_LIMIT {
             return Err(io::Error::other("too much data after the archive's end"));
         }
@@ -149,7 +154,6 @@ impl<R: Read> Tape<R> {
             split.finish()?;
         }
         Ok(Unpacked {
-            digest: hex::encode(self.hasher.finalize()),
             tar_size: self.total,
             content_size,
         })
@@ -157,7 +161,6 @@ impl<R: Read> Tape<R> {
 
     fn pass(&mut self, buffer: &mut [u8], record: bool) -> io::Result<usize> {
         let n = self.inner.read(buffer)?;
-        self.hasher.update(&buffer[..n]);
         self.total += n as u64;
         if let Some(split) = self.split.as_mut().filter(|_| record) {
             split.raw(&buffer[..n])?;
@@ -191,7 +194,16 @@ impl<R: Read> Tape<R> {
             if let Some(split) = &mut self.split {
                 split.file(path, header.size)?;
             }
-            return self.copy(header.size, &mut file, false);
+            let mut left = header.size;
+            while left > 0 {
+                let length = left.min(WRITE_BACK);
+                self.copy(length, &mut file, false)?;
+                left -= length;
+                if self.split.is_some() && length >= EARLY_FILE {
+                    start_write_back(&file);
+                }
+            }
+            return Ok(());
         };
         // The data of a sparse file differs from its content, so it is recorded like a header.
         for &(offset, length) in parts {
@@ -218,6 +230,8 @@ struct Unpacker<'a> {
     distinct: bool,
     folder_times: FolderTimes,
     content_size: u64,
+    /// The folder of the last entry, which has replaced nothing on the way to it.
+    last_folder: Option<(PathBuf, Place)>,
 }
 
 impl Unpacker<'_> {
@@ -242,24 +256,45 @@ impl Unpacker<'_> {
             }
             return Ok(());
         }
-        let place = self.root.place(&path, true)?;
+        let parent = path.parent().unwrap_or(self.prefix);
+        let place = match self.last_folder.take().zip(path.file_name()) {
+            Some(((last, Place { dir, .. }), name)) if last == parent => Place {
+                dir,
+                name: name.to_owned(),
+            },
+            _ => self.root.place(&path, true)?,
+        };
         if self.whiteouts && self.whiteout(&place)? {
             return Ok(());
         }
-        self.remove_existing(&place, is_folder)?;
+        let is_new = self.remove_existing(&place, is_folder)?;
+        self.create(header, &path, &place, tape)?;
+        if is_new {
+            self.last_folder = Some((parent.to_owned(), place));
+        }
+        Ok(())
+    }
+
+    fn create(
+        &mut self,
+        header: &Header,
+        path: &Path,
+        place: &Place,
+        tape: &mut Tape<impl Read>,
+    ) -> io::Result<()> {
         let (dir, name) = (&place.dir, place.name.as_os_str());
         let device = fs::makedev(header.device.0, header.device.1);
         let node = match header.kind {
             Kind::Folder => {
                 let folder = Node::create_folder(dir, name)?;
                 self.folder_times
-                    .add(self.root, &path, &folder, header.mtime)?;
+                    .add(self.root, path, &folder, header.mtime)?;
                 folder
             }
             Kind::File => {
-                check_space(&place, header.stored)?;
+                check_space(place, header.stored)?;
                 let (node, file) = Node::create_file(dir, name)?;
-                tape.write_file(header, file, &path)?;
+                tape.write_file(header, file, path)?;
                 self.content_size = self.content_size.saturating_add(header.size);
                 node
             }
@@ -311,13 +346,14 @@ impl Unpacker<'_> {
         Ok(true)
     }
 
-    /// Removes an earlier entry of the same name. A folder stays if the new entry is a folder, too.
-    fn remove_existing(&self, place: &Place, wants_dir: bool) -> io::Result<()> {
+    /// Removes an earlier entry of the same name. A folder stays if the new entry is a folder, too. Returns false if
+    /// something was removed.
+    fn remove_existing(&self, place: &Place, wants_dir: bool) -> io::Result<bool> {
         let name = place.name.as_os_str();
         match fs::statat(&place.dir, name, AtFlags::SYMLINK_NOFOLLOW) {
-            Err(Errno::NOENT) => Ok(()),
+            Err(Errno::NOENT) => Ok(true),
             Err(error) => Err(error.into()),
-            Ok(stat) if wants_dir && FileType::from_raw_mode(stat.st_mode).is_dir() => Ok(()),
+            Ok(stat) if wants_dir && FileType::from_raw_mode(stat.st_mode).is_dir() => Ok(true),
             Ok(stat) if self.keep_folders && FileType::from_raw_mode(stat.st_mode).is_dir() => Err(
                 io::Error::other("cannot overwrite directory with non-directory"),
             ),
@@ -333,9 +369,15 @@ impl Unpacker<'_> {
             Ok(_) if is_mount_point(place.dir.as_fd(), name) => Err(io::Error::other(
                 "device or resource busy: it is a mount point",
             )),
-            Ok(_) => remove_tree(place.dir.as_fd(), name),
+            Ok(_) => remove_tree(place.dir.as_fd(), name).map(|()| false),
         }
     }
+}
+
+/// It is only a hint: errors show at the sync.
+fn start_write_back(file: &std::fs::File) {
+    // SAFETY: the call reads no memory.
+    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
 /// Refuses a file that cannot fit. Terabytes of zeros compress to little, and would fill the disk.
@@ -343,8 +385,12 @@ fn check_space(place: &Place, size: u64) -> io::Result<()> {
     if size < LARGE_FILE {
         return Ok(());
     }
+    let free_in = |space: &fs::StatVfs| space.f_bfree.saturating_mul(space.f_frsize);
+    if size > free_in(&fs::fstatvfs(&place.dir)?) {
+        trash::wait();
+    }
     let space = fs::fstatvfs(&place.dir)?;
-    let free = space.f_bfree.saturating_mul(space.f_frsize);
+    let free = free_in(&space);
     // Some file systems report no size at all.
     if space.f_blocks > 0 && size > free {
         let text = format!("no space left on device: the file has {size} bytes, {free} are free");

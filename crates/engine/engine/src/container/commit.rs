@@ -6,22 +6,15 @@ use engine_types::container::Config;
 use engine_types::{Error, ErrorKind, Result, Time};
 use image_name::Reference;
 use serde::Serialize;
-use tokio::sync::mpsc;
 
-use crate::archive::chunks::{ChunkReader, ChunkWriter};
-use crate::archive::pack;
 use crate::container::image_defaults::merge;
 use crate::engine::{Engine, Inner};
 use crate::error::{Doing, blocking};
 use crate::files::diff;
 use crate::image::changes;
+use crate::image::layers::MAX_LAYERS;
 use crate::model::image::{History, ImageFile};
 use crate::state::container::Container;
-
-/// Docker's limit, so that other engines can run the image, too.
-const MAX_LAYERS: usize = 125;
-/// Length of a tar without entries.
-const EMPTY_TAR: u64 = 1024;
 
 /// Parameters of `docker commit`.
 #[derive(Clone, Debug, Default)]
@@ -196,28 +189,20 @@ impl Inner {
     }
 
     /// Stores the container's changes as a layer. Returns its diff id, or `None` if there are no changes.
-    async fn add_layer(self: Arc<Self>, container: Arc<Container>) -> Result<Option<String>> {
+    pub(crate) async fn add_layer(
+        self: Arc<Self>,
+        container: Arc<Container>,
+    ) -> Result<Option<String>> {
         blocking(move || {
             let upper = self.data_dir(&container.id).join("upper");
-            let layers = &self.images.layers;
-            let (send, receive) = mpsc::channel(8);
-            let layer = std::thread::scope(|scope| {
-                let packer = std::thread::Builder::new().spawn_scoped(scope, || {
-                    let mut out = ChunkWriter::new(send);
-                    let written = pack::write_layer(&upper, &mut out);
-                    out.finish(written.doing("read the container's files"));
-                });
-                packer.doing("start a thread")?;
-                layers.add(ChunkReader::new(receive), None)
-            })?;
+            let layer = self.images.layers.add_changes(&upper)?;
             if container.with(|record| record.state.removing) {
                 return Err(Error::conflict(format!(
                     "container {} is being removed",
                     container.id
                 )));
             }
-            let is_empty = layers.meta(&layer)?.tar_size <= EMPTY_TAR;
-            Ok((!is_empty).then_some(layer))
+            Ok(layer)
         })
         .await
     }

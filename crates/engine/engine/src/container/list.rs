@@ -283,3 +283,12 @@ impl Inner {
         tree::measure(self.data_dir(id).join("upper")).await
     }
 }
+
+impl Engine {
+    /// The ids of the containers that have this label, and not from their image.
+    pub fn containers_with_label(&self, key: &str) -> Vec<String> {
+        let mut all = self.inner.containers.all();
+        all.retain(|container| container.with(|record| record.own_labels().contains_key(key)));
+        all.iter().map(|container| container.id.clone()).collect()
+    }
+}

@@ -22,7 +22,7 @@ pub(crate) mod status;
 pub(crate) mod tool_files;
 pub(crate) mod top;
 pub(crate) mod update;
-mod user;
+pub(crate) mod user;
 pub(crate) mod validate;
 mod view;
 pub(crate) mod wait;

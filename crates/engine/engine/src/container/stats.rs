@@ -15,12 +15,14 @@ use crate::runtime::cgroup;
 use crate::state::container::Container;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The interval for a single sample, for which the client waits. It is a multiple of the usual period of CPU limits.
+const SHORT_INTERVAL: Duration = Duration::from_millis(200);
 /// Length of a tick of `USER_HZ`, the kernel's unit of CPU time.
 const NANOS_PER_TICK: u64 = 1_000_000_000 / 100;
 
 impl Engine {
     /// With `follow`, returns a sample every second while the container exists. Otherwise returns a single sample: after a
-    /// second, so that it includes the previous one for comparison, or without that immediately (`at_once`).
+    /// moment, so that it includes the previous one for comparison, or without that immediately (`at_once`).
     pub fn stats(
         &self,
         id: &str,
@@ -37,7 +39,7 @@ impl Engine {
             let (inner, container) = (inner.clone(), container.clone());
             async move {
                 if before.is_some() {
-                    tokio::time::sleep(INTERVAL).await;
+                    tokio::time::sleep(if follow { INTERVAL } else { SHORT_INTERVAL }).await;
                 }
                 inner.containers.find(&container.id).ok()?;
                 let mut now = sample(&inner, &container);
@@ -268,11 +270,20 @@ fn host_memory() -> u64 {
 
 /// Total time of all CPUs, busy and idle, in nanoseconds, and the number of CPUs.
 fn host_time(stat: &str) -> (u64, usize) {
-    let lines = || stat.lines().filter(|line| line.starts_with("cpu"));
-    let all = lines().next().unwrap_or_default();
-    let ticks = all.split_whitespace().skip(1).take(7);
-    let ticks: u64 = ticks.flat_map(str::parse::<u64>).sum();
-    (ticks * NANOS_PER_TICK, lines().count().saturating_sub(1))
+    let processors = stat
+        .lines()
+        .filter(|line| line.starts_with("cpu"))
+        .count()
+        .saturating_sub(1);
+    // The file counts in ticks of 10 ms, which is too coarse for a short interval.
+    let mut now = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
+    // SAFETY: the call writes only to this structure.
+    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut now) };
+    let nanos = now.tv_sec.unsigned_abs() * 1_000_000_000 + now.tv_nsec.unsigned_abs();
+    (nanos.saturating_mul(processors as u64), processors)
 }
 
 /// Parses `/proc/net/dev`. Leaves out `lo`.
@@ -300,7 +311,7 @@ mod tests {
     #[test]
     fn parses_the_kernels_counters() {
         let stat = "cpu  10 0 5 100 2 1 1 9 0 0\ncpu0 5 0 2 50 1 0 0 0 0 0\ncpu1 5 0 3 50 1 1 1 0 0 0\nintr 5\n";
-        assert_eq!(host_time(stat), (119 * NANOS_PER_TICK, 2));
+        assert_eq!(host_time(stat).1, 2);
         let dev = "Inter-|   Receive                                                |  Transmit\n \
                    face |bytes    packets errs drop fifo frame compressed multicast|bytes    packets errs drop fifo colls carrier compressed\n    \
                    lo:     100       1    0    0    0     0          0         0      100       1    0    0    0     0       0          0\n  \

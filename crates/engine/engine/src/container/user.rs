@@ -21,3 +21,14 @@ pub(crate) fn resolve_user(root: &Root, text: &str, groups: &[String]) -> Result
         .doing("read the image's group file")?;
     user::resolve(text, &passwd, &group, groups)
 }
+
+/// Resolves `COPY --chown`. A user alone also names the group.
+pub(crate) fn resolve_owner(root: &Root, text: &str) -> Result<(u32, u32)> {
+    let both = if text.contains(':') {
+        text.to_owned()
+    } else {
+        format!("{text}:{text}")
+    };
+    let user = resolve_user(root, &both, &[])?;
+    Ok((user.uid, user.gid))
+}

@@ -11,4 +11,5 @@ pub(crate) mod overlay;
 pub(crate) mod root;
 #[cfg(test)]
 pub(crate) mod testing;
+pub(crate) mod trash;
 pub(crate) mod tree;

@@ -16,12 +16,18 @@ use rustix::io::Errno;
 pub(crate) struct Node {
     fd: OwnedFd,
     pub stat: Stat,
+    /// It was opened without `O_PATH`, so all system calls take its descriptor.
+    is_open: bool,
 }
 
 impl Node {
     pub fn new(fd: OwnedFd) -> io::Result<Self> {
         let stat = fs::fstat(&fd)?;
-        Ok(Self { fd, stat })
+        Ok(Self {
+            fd,
+            stat,
+            is_open: false,
+        })
     }
 
     /// Opens `name` in `dir` with `O_PATH`: a link is not followed, a FIFO does not block, and no
@@ -35,7 +41,11 @@ impl Node {
     pub fn create_file(dir: impl AsFd, name: &OsStr) -> io::Result<(Self, File)> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let fd = fs::openat(dir, name, flags, Mode::from_raw_mode(0o600))?;
-        Ok((Self::new(fd.try_clone()?)?, fd.into()))
+        let node = Self {
+            is_open: true,
+            ..Self::new(fd.try_clone()?)?
+        };
+        Ok((node, fd.into()))
     }
 
     /// Creates a folder, or opens the one that is there.
@@ -126,8 +136,11 @@ impl Node {
             }
             changed => changed?,
         }
-        if !self.kind().is_symlink() {
-            fs::chmod(self.proc_path(), Mode::from_raw_mode(mode & 0o7777))?;
+        let mode = Mode::from_raw_mode(mode & 0o7777);
+        if self.is_open {
+            fs::fchmod(&self.fd, mode)?;
+        } else if !self.kind().is_symlink() {
+            fs::chmod(self.proc_path(), mode)?;
         }
         Ok(())
     }
@@ -142,6 +155,9 @@ impl Node {
             last_access: time,
             last_modification: time,
         };
+        if self.is_open {
+            return Ok(fs::futimens(&self.fd, &times)?);
+        }
         let path = self.proc_path();
         Ok(fs::utimensat(fs::CWD, path, &times, AtFlags::empty())?)
     }

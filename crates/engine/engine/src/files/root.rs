@@ -78,6 +78,11 @@ impl Root {
         Err(error)
     }
 
+    /// A folder of this tree, as the root of its own.
+    pub fn folder(&self, path: &Path) -> io::Result<Self> {
+        Ok(self.open_at(path, OFlags::PATH | OFlags::DIRECTORY)?.into())
+    }
+
     /// Finds the file at `path`, following links inside the root.
     pub(crate) fn node(&self, path: &Path) -> io::Result<Node> {
         Node::new(self.open_at(path, OFlags::PATH)?)
@@ -183,6 +188,19 @@ impl Root {
         }
         Err(rustix::io::Errno::LOOP.into())
     }
+}
+
+/// Normalises a path without looking at any file. It begins at `/`, above which no `..` leads.
+pub fn absolute(path: &Path) -> PathBuf {
+    let mut absolute = PathBuf::from("/");
+    for component in path.components() {
+        match component {
+            Component::Normal(name) => absolute.push(name),
+            Component::ParentDir => _ = absolute.pop(),
+            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
+        }
+    }
+    absolute
 }
 
 /// Normalises a path: relative, without `.` and `..`. `None` if a `..` leads above its start.

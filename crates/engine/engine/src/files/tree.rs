@@ -1,12 +1,12 @@
 //! Walks file trees that may be hostile and may change meanwhile. Symbolic links are not followed.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::CWD;
+use rustix::fs::{AtFlags, CWD, FileType, statat};
 
-use super::hard_links::HardLinks;
 use super::node::{Names, Node};
 use crate::error::blocking;
 
@@ -14,6 +14,8 @@ use crate::error::blocking;
 const MAX_PATH: usize = 4096;
 /// Number of names that a walk keeps in memory. A folder with more is sorted in parts.
 const SORTED_NAMES: usize = 100_000;
+/// Number of files with several names that [`size`] remembers. Beyond it, each name counts.
+const MAX_LINKED: usize = 1_000_000;
 
 /// A file of a tree.
 pub(crate) struct Entry<'a> {
@@ -123,31 +125,37 @@ impl Walk {
 /// Size of all files below a folder, each hard link counted once. Leaves out files that cannot be
 /// reached, and those whose path is too long.
 pub fn size(folder: &Path) -> u64 {
-    let (mut total, mut links) = (0_u64, HardLinks::default());
-    let mut count = |&Entry { node, .. }: &Entry<'_>| {
-        if !node.kind().is_dir() && links.earlier(node, Path::new("")).is_none() {
-            total = total.saturating_add(node.size());
+    let mut total = 0_u64;
+    let mut linked = BTreeSet::new();
+    // The open folders, each with the length of its path.
+    let top = Node::open(CWD, folder).and_then(|top| top.names());
+    let mut open = Vec::from_iter(top.map(|names| (names, 0)));
+    while let Some((names, length)) = open.last_mut() {
+        let Some(Ok(name)) = names.next() else {
+            open.pop();
+            continue;
+        };
+        let length = *length + name.len() + 1;
+        let Some(folder) = names.folder().ok().filter(|_| length <= MAX_PATH) else {
+            continue;
+        };
+        let Ok(stat) = statat(folder, &name, AtFlags::SYMLINK_NOFOLLOW) else {
+            continue;
+        };
+        if FileType::from_raw_mode(stat.st_mode).is_dir() {
+            let below = Node::open(folder, &name).and_then(|node| node.names());
+            open.extend(below.map(|names| (names, length)));
+        } else if stat.st_nlink < 2 || linked.len() == MAX_LINKED || linked.insert(stat.st_ino) {
+            total = total.saturating_add(stat.st_size.unsigned_abs());
         }
-        Ok(())
-    };
-    let walk = Node::open(CWD, folder).and_then(|top| Walk::start(&top, Path::new(""), &mut count));
-    let walked = walk.and_then(|mut walk| {
-        let mut result = Ok(());
-        while !walk.open.is_empty() {
-            result = result.and(walk.step(&mut count));
-        }
-        result
-    });
-    if let Err(error) = walked {
-        tracing::debug!(path = %folder.display(), %error, "failed to measure a directory completely");
     }
     total
 }
 
-/// [`size`] on a thread of its own. Folders are measured one at a time, so that many requests do not overload the disk.
+/// [`size`] on a thread of its own. Only a few folders are measured at a time, so that many requests do not overload the disk.
 pub async fn measure(folder: PathBuf) -> u64 {
-    static ONE: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
-    let _one = ONE.acquire().await;
+    static PERMITS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
+    let _permit = PERMITS.acquire().await;
     blocking(move || Ok(size(&folder))).await.unwrap_or(0)
 }
 

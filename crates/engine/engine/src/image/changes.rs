@@ -1,6 +1,5 @@
-//! `docker import --change` and `docker commit --change`: applies Dockerfile instructions to an image's configuration.
+//! Applies Dockerfile instructions to an image's configuration, for builds and for `--change` of `docker import` and `commit`.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use engine_types::container::{Config, HealthConfig};
@@ -8,7 +7,7 @@ use engine_types::syntax::parse_duration;
 use engine_types::{Empty, Error, PortSet, Result};
 
 use super::variables::{EXPANSION_LIMIT, Variables, expand, split_words};
-use crate::files::root::clean;
+use crate::files::root::absolute;
 use crate::runtime::signal;
 
 /// Applies the instructions in `changes`, one on each line. Variables come from `config`, or else from `inherited`.
@@ -19,46 +18,80 @@ pub(crate) fn apply(config: &mut Config, inherited: &[String], changes: &str) ->
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let env = inherited.iter().chain(config.env.iter().flatten());
         let pairs = env.filter_map(|variable| variable.split_once('='));
-        let mut words = Words {
-            variables: pairs
-                .map(|(name, value)| (name.into(), value.into()))
-                .collect(),
-            room: &mut room,
-        };
-        apply_line(config, line, &mut words)?;
+        let variables = pairs
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect();
+        let (instruction, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+        let name = instruction.to_ascii_uppercase();
+        if rest.trim().is_empty() {
+            return Err(Error::invalid(format!(
+                "{instruction} requires at least one argument"
+            )));
+        }
+        if name == "SHELL" {
+            return Err(invalid_command(&name));
+        }
+        apply_line(
+            config,
+            &name,
+            rest.trim(),
+            &mut Words::new(variables, '\\', &mut room),
+        )?;
     }
     Ok(())
 }
 
-fn apply_line(config: &mut Config, change: &str, words: &mut Words<'_>) -> Result<()> {
-    let (instruction, rest) = change
-        .split_once(char::is_whitespace)
-        .unwrap_or((change, ""));
-    let rest = rest.trim();
-    if rest.is_empty() {
-        return Err(Error::invalid(format!(
-            "{instruction} requires at least one argument"
-        )));
-    }
-    match instruction.to_ascii_uppercase().as_str() {
-        "CMD" => config.cmd = Some(command(rest)),
-        "ENTRYPOINT" => config.entrypoint = Some(command(rest)),
+fn invalid_command(name: &str) -> Error {
+    Error::invalid(format!("{name} is not a valid change command"))
+}
+
+/// Returns the arguments as the history shows them.
+fn apply_line(
+    config: &mut Config,
+    name: &str,
+    rest: &str,
+    words: &mut Words<'_>,
+) -> Result<String> {
+    let listed = |pairs: &[(String, String)]| {
+        Vec::from_iter(pairs.iter().map(|(key, value)| format!("{key}={value}"))).join(" ")
+    };
+    Ok(match name {
+        "CMD" | "ENTRYPOINT" => {
+            let in_shell = || [shell(config), vec![rest.to_owned()]].concat();
+            let command = command_list(rest).unwrap_or_else(in_shell);
+            let quoted = Vec::from_iter(command.iter().map(|word| format!("{word:?}")));
+            if name == "CMD" {
+                config.cmd = Some(command);
+            } else {
+                config.entrypoint = Some(command);
+            }
+            format!("[{}]", quoted.join(" "))
+        }
+        "SHELL" => {
+            let list = command_list(rest).filter(|list| !list.is_empty());
+            let list = list
+                .ok_or_else(|| Error::invalid("SHELL requires the arguments to be in JSON form"))?;
+            format!("[{}]", config.shell.insert(list).join(" "))
+        }
         "ENV" => {
+            let pairs = words.pairs(rest)?;
             let env = config.env.get_or_insert_default();
-            for (key, value) in words.pairs(rest)? {
+            for (key, value) in &pairs {
                 let variable = format!("{key}={value}");
                 match env
                     .iter_mut()
-                    .find(|have| have.split('=').next() == Some(&key))
+                    .find(|have| have.split('=').next() == Some(key))
                 {
                     Some(have) => *have = variable,
                     None => env.push(variable),
                 }
             }
+            listed(&pairs)
         }
         "LABEL" => {
-            let labels: BTreeMap<String, String> = words.pairs(rest)?.into_iter().collect();
-            config.labels.get_or_insert_default().extend(labels);
+            let pairs = words.pairs(rest)?;
+            config.labels.get_or_insert_default().extend(pairs.clone());
+            listed(&pairs)
         }
         "EXPOSE" => {
             let text = words.whole(rest)?;
@@ -78,9 +111,13 @@ fn apply_line(config: &mut Config, change: &str, words: &mut Words<'_>) -> Resul
                 .exposed_ports
                 .get_or_insert_default()
                 .extend(ports.iter());
+            let mut written = Vec::from_iter(text.split_whitespace());
+            written.sort_unstable();
+            written.join(" ")
         }
         "VOLUME" => {
             let plain = || rest.split_whitespace().map(str::to_owned).collect();
+            let mut paths = Vec::new();
             for path in command_list(rest).unwrap_or_else(plain) {
                 let path = words.whole(path.trim())?;
                 if path.is_empty() {
@@ -91,39 +128,44 @@ fn apply_line(config: &mut Config, change: &str, words: &mut Words<'_>) -> Resul
                 config
                     .volumes
                     .get_or_insert_default()
-                    .insert(path, Empty {});
+                    .insert(path.clone(), Empty {});
+                paths.push(path);
             }
+            format!("[{}]", paths.join(" "))
         }
-        "USER" => config.user = words.whole(rest)?,
+        "USER" => {
+            config.user = words.whole(rest)?;
+            config.user.clone()
+        }
         "WORKDIR" => {
-            let path = Path::new("/")
-                .join(&config.working_dir)
-                .join(words.whole(rest)?);
-            let path = clean(&path).unwrap_or_default();
-            config.working_dir = format!("/{}", path.display());
+            let path = Path::new(&config.working_dir).join(words.whole(rest)?);
+            config.working_dir = absolute(&path).display().to_string();
+            config.working_dir.clone()
         }
         "STOPSIGNAL" => {
             config.stop_signal = words.whole(rest)?;
             signal::parse(&config.stop_signal)?;
+            config.stop_signal.clone()
         }
-        "ONBUILD" => config
-            .on_build
-            .get_or_insert_default()
-            .push(rest.to_owned()),
-        "HEALTHCHECK" => config.healthcheck = Some(healthcheck(rest)?),
-        other => {
-            return Err(Error::invalid(format!(
-                "{other} is not a valid change command"
-            )));
+        "ONBUILD" => {
+            config
+                .on_build
+                .get_or_insert_default()
+                .push(rest.to_owned());
+            rest.to_owned()
         }
-    }
-    Ok(())
+        "HEALTHCHECK" => {
+            config.healthcheck = Some(healthcheck(rest)?);
+            rest.to_owned()
+        }
+        other => return Err(invalid_command(other)),
+    })
 }
 
-/// Parses a command. The exec form (a JSON list) is taken as it is, the shell form runs in `/bin/sh -c`.
-fn command(text: &str) -> Vec<String> {
-    command_list(text)
-        .unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned(), text.to_owned()])
+/// What runs a command that is no JSON list.
+pub fn shell(config: &Config) -> Vec<String> {
+    let own = config.shell.clone().filter(|shell| !shell.is_empty());
+    own.unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned()])
 }
 
 fn command_list(text: &str) -> Option<Vec<String>> {
@@ -133,16 +175,38 @@ fn command_list(text: &str) -> Option<Vec<String>> {
 }
 
 /// Reads words with the variables that an instruction sees.
-struct Words<'a> {
+pub struct Words<'a> {
     variables: Variables,
+    escape: char,
     room: &'a mut usize,
 }
 
-impl Words<'_> {
+impl<'a> Words<'a> {
+    /// `room` is what is left of [`EXPANSION_LIMIT`].
+    pub fn new(variables: Variables, escape: char, room: &'a mut usize) -> Self {
+        let swapped = variables
+            .into_iter()
+            .map(|(name, value)| (name, swap(&value, escape)));
+        Self {
+            variables: swapped.collect(),
+            escape,
+            room,
+        }
+    }
+
+    /// Applies an instruction that only changes the configuration. Returns it as the history shows it.
+    pub fn apply(&mut self, config: &mut Config, name: &str, arguments: &str) -> Result<String> {
+        Ok(format!(
+            "{name} {}",
+            apply_line(config, name, arguments, self)?
+        ))
+    }
+
     /// Parses `key=value key="a value"`, or the old form `key value`.
     fn pairs(&mut self, text: &str) -> Result<Vec<(String, String)>> {
-        let first = split_words(text).next().unwrap_or_default();
-        if !first.contains('=') {
+        let swapped = swap(text, self.escape);
+        let words = Vec::from_iter(split_words(&swapped).map(|word| swap(word, self.escape)));
+        if !words.first().is_some_and(|first| first.contains('=')) {
             let (key, value) = text
                 .split_once(char::is_whitespace)
                 .ok_or_else(|| Error::invalid(format!("{text} must have two arguments")))?;
@@ -154,12 +218,23 @@ impl Words<'_> {
                 "{word:?} must be of the form name=value"
             ))),
         };
-        split_words(text).map(pair).collect()
+        words.iter().map(String::as_str).map(pair).collect()
     }
 
-    fn whole(&mut self, text: &str) -> Result<String> {
-        expand(text, &self.variables, self.room)
+    pub fn whole(&mut self, text: &str) -> Result<String> {
+        let expanded = expand(&swap(text, self.escape), &self.variables, self.room)?;
+        Ok(swap(&expanded, self.escape))
     }
+}
+
+/// Lets a backslash and a Dockerfile's own escape character change places, because the reader of words knows only the first.
+fn swap(text: &str, escape: char) -> String {
+    let swapped = |c| match c {
+        '\\' => escape,
+        c if c == escape => '\\',
+        c => c,
+    };
+    text.chars().map(swapped).collect()
 }
 
 /// Parses `[--interval=30s …] CMD …` or `NONE`.

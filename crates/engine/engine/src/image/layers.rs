@@ -1,16 +1,24 @@
 //! Unpacked layers on disk: `layers/<diff id>/{diff,split.zst,meta.json}`. A folder is complete when it gets its name, and never
 //! changes then.
 
-use std::io::Read;
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use engine_types::{Error, Result};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
-use crate::archive::{compression, tar_split, unpack};
+use crate::archive::chunks::{ChunkWriter, piped};
+use crate::archive::{compression, pack, tar_split, unpack};
 use crate::error::Doing;
-use crate::files::directory::{TempFolder, ids_in, remove_dir, set_mode};
+use crate::files::directory::{TempFolder, has_entries, ids_in, remove_dir, set_mode};
 use crate::files::root::Root;
+use crate::files::trash;
+
+/// Docker's limit, so that other engines can run the image, too.
+pub(crate) const MAX_LAYERS: usize = 125;
+/// Length of a tar without entries.
+const EMPTY_TAR: u64 = 1024;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Meta {
@@ -64,12 +72,40 @@ impl Layers {
     }
 
     /// Unpacks a layer's tar, compressed or not, and returns its diff id. It is an error if that is not `expected`.
-    pub fn add(&self, stream: impl Read, expected: Option<&str>) -> Result<String> {
+    pub fn add(&self, stream: impl Read + Send, expected: Option<&str>) -> Result<String> {
         self.add_tar(compression::reader(stream)?, expected)
     }
 
     /// [`Self::add`] for a tar that is not compressed.
-    pub fn add_tar(&self, tar: impl Read, expected: Option<&str>) -> Result<String> {
+    pub fn add_tar(&self, tar: impl Read + Send, expected: Option<&str>) -> Result<String> {
+        self.add_checked(expected, |out| {
+            io::copy(&mut io::BufReader::with_capacity(128 << 10, tar), out).map(drop)
+        })
+    }
+
+    /// Adds the layer whose tar `write` writes.
+    pub fn add_packed(
+        &self,
+        write: impl FnOnce(&mut Hashed<'_>) -> io::Result<()> + Send,
+    ) -> Result<String> {
+        self.add_checked(None, write)
+    }
+
+    /// Adds the changes in the writable folder of an overlay mount. `None` if there are none.
+    pub fn add_changes(&self, upper: &Path) -> Result<Option<String>> {
+        if !has_entries(upper) {
+            return Ok(None);
+        }
+        let layer = self.add_packed(|out| pack::write_layer(upper, out))?;
+        Ok((self.meta(&layer)?.tar_size > EMPTY_TAR).then_some(layer))
+    }
+
+    /// One thread gets and hashes the tar, while this one writes its files.
+    fn add_checked(
+        &self,
+        expected: Option<&str>,
+        write: impl FnOnce(&mut Hashed<'_>) -> io::Result<()> + Send,
+    ) -> Result<String> {
         let temporary = TempFolder::new(&self.dir, "tmp-").doing("create a layer")?;
         let diff = temporary.path().join("diff");
         std::fs::create_dir(&diff).doing("create a layer")?;
@@ -77,24 +113,29 @@ impl Layers {
         let split = tar_split::Writer::create(&temporary.path().join("split.zst"))
             .doing("create a layer")?;
         let root = Root::open(&diff).doing("create a layer")?;
-        let unpacked = unpack::unpack(
-            tar,
-            &root,
-            unpack::Options {
-                prefix: Path::new(""),
-                whiteouts: true,
-                split: Some(split),
-                owner: None,
-                keep_folders: false,
+        let options = unpack::Options {
+            prefix: Path::new(""),
+            whiteouts: true,
+            split: Some(split),
+            owner: None,
+            keep_folders: false,
+        };
+        let mut hasher = Sha256::new();
+        let unpacked = piped(
+            |out| {
+                write(&mut Hashed {
+                    out,
+                    hasher: &mut hasher,
+                })
             },
-        )
-        .map_err(|error| unpack::failed("failed to process the layer's tar", &error))?;
-        let diff_id = format!("sha256:{}", unpacked.digest);
-        if expected.is_some_and(|expected| expected != diff_id) {
-            return Err(Error::invalid(format!(
-                "invalid diffID for layer: expected {:?}, got {diff_id:?}",
-                expected.unwrap_or_default()
-            )));
+            |tar| {
+                unpack::unpack(tar, &root, options)
+                    .map_err(|error| unpack::failed("failed to process the layer's tar", &error))
+            },
+        )?;
+        let diff_id = format!("sha256:{}", hex::encode(hasher.finalize()));
+        if let Some(expected) = expected {
+            check_diff_id(expected, &diff_id)?;
         }
         let meta = Meta {
             tar_size: unpacked.tar_size,
@@ -128,39 +169,73 @@ impl Layers {
         match disk::rename(temporary.path(), &target, disk::Survives::PowerCut) {
             Ok(()) => {}
             // The same layer came earlier, or at the same time in another blob.
-            Err(error) if error.kind() == std::io::ErrorKind::DirectoryNotEmpty => {}
-            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
+            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(error).doing("store the layer"),
         }
         Ok(())
     }
 
     /// Writes the layer's tar, byte for byte as it was loaded.
-    pub fn write_tar(&self, diff_id: &str, out: &mut impl std::io::Write) -> Result<()> {
+    pub fn write_tar(&self, diff_id: &str, out: &mut impl Write) -> Result<()> {
         let folder = self.folder(diff_id);
         tar_split::assemble(&folder.join("split.zst"), &folder.join("diff"), out)
             .doing(format!("write layer {diff_id}"))
     }
 
-    /// Removes all layers that are not in `keep`. Returns their diff ids.
+    /// Removes all layers that are not in `keep`. Returns their diff ids. Their files may go [later](trash).
     pub fn sweep(&self, keep: &std::collections::BTreeSet<String>) -> Vec<String> {
         let mut removed = Vec::new();
+        let mut folders = Vec::new();
+        let mut bytes = 0_u64;
         for name in ids_in(&self.dir) {
             let diff_id = format!("sha256:{name}");
             if keep.contains(&diff_id) {
                 continue;
             }
+            bytes = bytes.saturating_add(self.meta(&diff_id).map_or(0, |meta| meta.tar_size));
             // Rename first: a crash must not leave half a layer under its name.
-            let doomed = self.dir.join(format!("tmp-{name}"));
+            let doomed = self.dir.join(format!(
+                "tmp-{}",
+                engine_types::id::random().unwrap_or(name)
+            ));
             if disk::rename(&self.folder(&diff_id), &doomed, disk::Survives::PowerCut).is_ok() {
-                remove_dir(&doomed);
+                folders.push(doomed);
                 removed.push(diff_id);
             }
         }
+        trash::delete(folders, bytes);
         removed
     }
 
     fn folder(&self, diff_id: &str) -> PathBuf {
         self.dir.join(diff_id.trim_prefix("sha256:"))
+    }
+}
+
+pub(crate) fn check_diff_id(expected: &str, found: &str) -> Result<()> {
+    if expected != found {
+        return Err(Error::invalid(format!(
+            "invalid diffID for layer: expected {expected:?}, got {found:?}"
+        )));
+    }
+    Ok(())
+}
+
+/// Hashes a layer's tar on its way to the thread that unpacks it.
+pub(crate) struct Hashed<'a> {
+    out: &'a mut ChunkWriter,
+    hasher: &'a mut Sha256,
+}
+
+impl Write for Hashed<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.out.write_all(bytes)?;
+        self.hasher.update(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
     }
 }

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::io::Read;
-use std::path::Path;
 
 use engine_types::id::is_id;
 use engine_types::{Error, Result, Time, container};
@@ -11,16 +10,11 @@ use registry::Platform;
 use serde::Deserialize;
 
 use super::changes;
-use super::layers::Layers;
-use crate::archive::{compression, unpack};
+use super::layers::{Layers, check_diff_id};
+use super::load_archive::{File, Files, TOTAL_LIMIT, too_large};
 use crate::error::Doing;
-use crate::files::root::Root;
 use crate::model::image::{History, ImageFile, RootFs};
 
-/// Limit for manifests and configurations, which are read into memory.
-pub(crate) const JSON_LIMIT: u64 = 16 << 20;
-/// Limit for all of them in one archive, which can name the same large file again and again.
-const TOTAL_JSON_LIMIT: usize = 128 << 20;
 const NESTED_INDEXES: usize = 16;
 
 /// An image from an archive. Its layers are already stored.
@@ -32,7 +26,7 @@ pub(crate) struct Found {
 /// Stores a root file system as a layer. Returns the configuration file for an image of it.
 pub(crate) fn import(
     layers: &Layers,
-    stream: impl Read,
+    stream: impl Read + Send,
     message: &str,
     changes: &[String],
     platform: Platform,
@@ -64,30 +58,18 @@ pub(crate) fn import(
     serde_json::to_string(&file).doing("describe the image")
 }
 
-/// Reads a docker-archive (`manifest.json`) or an OCI layout (`index.json`). `spool` is an empty folder to unpack it in.
-/// With `platforms`, images for others are left out.
+/// Reads a docker-archive (`manifest.json`) or an OCI layout (`index.json`). With `platforms`, images for others are left out.
+/// It may store layers that no image needs.
 pub(crate) fn load(
     layers: &Layers,
-    stream: impl Read,
-    spool: &Path,
+    stream: impl Read + Send,
     platforms: &[Platform],
 ) -> Result<Vec<Found>> {
-    let root = Root::open(spool).doing("open the spool directory")?;
-    unpack::unpack(
-        compression::reader(stream)?,
-        &root,
-        unpack::Options {
-            prefix: Path::new(""),
-            whiteouts: false,
-            split: None,
-            owner: None,
-            keep_folders: false,
-        },
-    )
-    .map_err(|error| unpack::failed("error processing tar file", &error))?;
     let archive = Archive {
+        layers,
+        files: Files::read(layers, stream)?,
         platforms,
-        ..Archive::new(layers, root)
+        json_read: Cell::new(0),
     };
     let found = if archive.has("manifest.json") {
         archive.docker_archive()
@@ -106,22 +88,11 @@ pub(crate) fn load(
     Ok(found)
 }
 
-/// Reads a folder with one image, as buildah writes it (`dir:`): `manifest.json`, and each blob in a file named by its digest.
-pub(crate) fn directory(layers: &Layers, dir: &Path) -> Result<Found> {
-    let root = Root::open(dir).doing("open the built image")?;
-    let archive = Archive::new(layers, root);
-    let manifest: Manifest = archive.json("manifest.json")?;
-    let file = |blob: &Descriptor| blob.digest.replace("sha256:", "");
-    let layers: Vec<String> = manifest.layers.iter().map(file).collect();
-    let found = archive.image(&file(&manifest.config), &layers, &[])?;
-    found.ok_or_else(|| Error::system("the build has made no image"))
-}
-
 struct Archive<'a> {
     layers: &'a Layers,
-    root: Root,
+    files: Files,
     platforms: &'a [Platform],
-    /// Bytes of JSON that were read.
+    /// Bytes of JSON that were read. An archive can name the same large file again and again.
     json_read: Cell<usize>,
 }
 
@@ -146,43 +117,22 @@ struct Index {
     manifests: Vec<Descriptor>,
 }
 
-#[derive(Deserialize)]
-struct Manifest {
-    config: Descriptor,
-    layers: Vec<Descriptor>,
-}
-
-impl<'a> Archive<'a> {
-    fn new(layers: &'a Layers, root: Root) -> Self {
-        Self {
-            layers,
-            root,
-            platforms: &[],
-            json_read: Cell::new(0),
-        }
-    }
-
+impl Archive<'_> {
     fn has(&self, path: &str) -> bool {
-        self.root.node(Path::new(path)).is_ok()
+        self.files.get(path).is_some()
     }
 
     fn text(&self, path: &str) -> Result<String> {
-        let text = self
-            .root
-            .read(path, JSON_LIMIT)
-            .map(String::from_utf8_lossy_owned)
-            .map_err(|error| Error::invalid(format!("invalid archive: {path}: {error}")))?;
-        if text.is_empty() {
-            return Err(Error::invalid(format!(
-                "invalid archive: {path} is missing"
-            )));
-        }
+        let text = match self.files.get(path) {
+            Some(File::Bytes(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
+            Some(File::Layer(Err(error))) => {
+                return Err(error.clone().context(format!("invalid archive: {path}")));
+            }
+            _ => return Err(missing(path)),
+        };
         self.json_read.set(self.json_read.get() + text.len());
-        if self.json_read.get() > TOTAL_JSON_LIMIT {
-            return Err(Error::invalid(format!(
-                "the archive's manifests and configurations are larger than {} MiB: load fewer images at once",
-                TOTAL_JSON_LIMIT >> 20
-            )));
+        if self.json_read.get() > TOTAL_LIMIT {
+            return Err(too_large());
         }
         Ok(text)
     }
@@ -296,11 +246,11 @@ impl<'a> Archive<'a> {
             if self.layers.has(diff_id) {
                 continue;
             }
-            let stream = self
-                .root
-                .open_file(Path::new(layer))
-                .map_err(|error| Error::invalid(format!("invalid archive: {layer}: {error}")))?;
-            self.layers.add(stream, Some(diff_id))?;
+            match self.files.get(layer) {
+                Some(File::Bytes(bytes)) => drop(self.layers.add(bytes.as_slice(), Some(diff_id))?),
+                Some(File::Layer(found)) => check_diff_id(diff_id, &found.clone()?)?,
+                _ => return Err(missing(layer)),
+            }
         }
         Ok(Some(Found {
             file,
@@ -310,6 +260,10 @@ impl<'a> Archive<'a> {
                 .collect::<Result<_>>()?,
         }))
     }
+}
+
+fn missing(path: &str) -> Error {
+    Error::invalid(format!("invalid archive: {path} is missing"))
 }
 
 /// The path of a blob in an OCI layout.

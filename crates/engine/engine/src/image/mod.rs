@@ -4,6 +4,7 @@ pub(crate) mod changes;
 pub(crate) mod download;
 pub(crate) mod layers;
 pub(crate) mod load;
+pub(crate) mod load_archive;
 pub(crate) mod reference_filter;
 pub(crate) mod remove;
 pub(crate) mod report;

@@ -28,6 +28,8 @@ impl Images {
         names.extend(self.digests(&image.id));
         let named = Some(Reference::split(name).name()).filter(|named| names.contains(named));
         let users: Vec<&User> = users.iter().filter(|u| u.image == image.id).collect();
+        // It is a part of the cache for the builds of other images.
+        let is_needed_step = image.step.is_some() && self.parents().contains(&image.id);
         let untagged = match named {
             Some(named) => {
                 let gone = with_digests(&named, &names);
@@ -44,7 +46,7 @@ impl Images {
                     )));
                 }
                 // If the image is in use, a forced removal removes the name only.
-                if !users.is_empty() || self.other_user_of(&image.id).is_some() {
+                if !users.is_empty() || is_needed_step || self.other_user_of(&image.id).is_some() {
                     self.forget(&image, &gone, false).await?;
                     return Ok(gone.iter().map(|name| untagged(name)).collect());
                 }
@@ -60,6 +62,12 @@ impl Images {
                     )));
                 }
                 check_users(&image, &users, force)?;
+                if is_needed_step {
+                    return Err(conflict(format!(
+                        "unable to delete {} (cannot be forced) - image has dependent child images",
+                        short(&image.id)
+                    )));
+                }
                 if !force && let Some(user) = self.other_user_of(&image.id) {
                     return Err(conflict(format!(
                         "unable to delete {} (must be forced) - image is being used by {user}",

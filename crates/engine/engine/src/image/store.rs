@@ -24,6 +24,8 @@ pub(crate) struct State {
     pub references: BTreeMap<String, String>,
     /// Images whose layers are being read, once for each reader.
     pub pinned: Vec<Arc<Image>>,
+    /// Ids of the images that running builds need, once for each need.
+    pub of_builds: Vec<String>,
 }
 
 type UserOfImage = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
@@ -56,6 +58,7 @@ impl Images {
             images: images.collect(),
             references: references.into_iter().collect(),
             pinned: Vec::new(),
+            of_builds: Vec::new(),
         };
         Ok(Self {
             layers: Layers::open(data_root.join("layers"))?,
@@ -100,6 +103,9 @@ impl Images {
     }
 
     pub fn other_user_of(&self, id: &str) -> Option<String> {
+        if self.state.lock().of_builds.iter().any(|held| held == id) {
+            return Some("a running build".to_owned());
+        }
         self.other_user.get().and_then(|user| user(id))
     }
 
@@ -145,15 +151,27 @@ impl Images {
         self.add_for(Owner::User, file).await
     }
 
+    /// Stores the result of a build's step, under the key by which later builds find it.
+    pub async fn add_step(&self, file: String, key: String) -> Result<String> {
+        self.insert(Owner::User, file, Some(key)).await
+    }
+
     pub async fn add_for(&self, owner: Owner, file: String) -> Result<String> {
+        self.insert(owner, file, None).await
+    }
+
+    async fn insert(&self, owner: Owner, file: String, step: Option<String>) -> Result<String> {
         let id = format!("sha256:{}", hex::encode(Sha256::digest(&file)));
         self.claim(owner, &id).await?;
-        let image = Image {
+        let mut image = Image {
             id: id.clone(),
             file,
             tagged: Time::default(),
             owner,
+            step,
+            parent: String::new(),
         };
+        image.parent = image.parsed()?.parent;
         let saved = {
             let mut state = self.state.lock();
             if state.images.contains_key(&id) {
@@ -250,8 +268,12 @@ impl Images {
 
     /// Ids of the images from which others were committed or built.
     pub fn parents(&self) -> BTreeSet<String> {
-        let files = self.all().into_iter().flat_map(|image| image.parsed());
-        files.map(|file| file.parent).collect()
+        let state = self.state.lock();
+        state
+            .images
+            .values()
+            .map(|image| image.parent.clone())
+            .collect()
     }
 
     /// Whether an image has a tag or a digest.

@@ -181,6 +181,7 @@ fn a_layers_tar_is_restored_byte_for_byte() {
     assert!(error.message.contains("invalid diffID"), "{error}");
     assert_eq!(layers.meta(&diff_id).unwrap().tar_size, tar.len() as u64);
     assert_eq!(layers.sweep(&Default::default()), [diff_id]);
+    crate::files::trash::wait();
     assert_eq!(
         std::fs::read_dir(dir.path().join("layers"))
             .unwrap()
@@ -291,7 +292,7 @@ fn a_refused_layer_with_deep_folders_is_removed_with_a_small_stack() {
 fn load_error(entries: &[Entry]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let layers = Layers::open(dir.path().join("layers")).unwrap();
-    let loaded = super::load::load(&layers, archive(entries).as_slice(), dir.path(), &[]);
+    let loaded = super::load::load(&layers, archive(entries).as_slice(), &[]);
     loaded.err().unwrap().message
 }
 

@@ -14,7 +14,7 @@ const MAX_DEPTH: usize = 32;
 /// Compiling a pattern takes as long as reading this many bytes.
 const PATTERN_COST: usize = 4 << 10;
 
-pub(crate) type Variables = BTreeMap<String, String>;
+pub type Variables = BTreeMap<String, String>;
 
 /// Splits a text at the spaces outside quotes. The words keep their quotes and backslashes.
 pub fn split_words(text: &str) -> impl Iterator<Item = &str> {

@@ -13,6 +13,7 @@ use tokio::sync::RwLockWriteGuard;
 
 use crate::engine::Engine;
 use crate::error::blocking;
+use crate::files::trash;
 use crate::image::reference_filter::ReferenceFilter;
 use crate::image::remove::{User, deleted};
 use crate::model::image::{Image, ImageFile};
@@ -45,7 +46,8 @@ impl Engine {
         let parents = images.parents();
         let mut rows = Vec::new();
         for image in images.all() {
-            if !all && parents.contains(&image.id) && !images.is_named(&image.id) {
+            let lists_parents = all && dangling != Some(true);
+            if !lists_parents && parents.contains(&image.id) && !images.is_named(&image.id) {
                 continue;
             }
             let file = image.parsed()?;
@@ -161,11 +163,19 @@ impl Engine {
                 })
             })
             .collect();
-        if let Some(top) = rows.last_mut() {
-            top["Id"] = json!(image.id);
-            top["Tags"] = json!(images.references(&image.id));
-        }
         rows.reverse();
+        let mut next = Some(image);
+        for row in &mut rows {
+            let Some(image) = next else {
+                break;
+            };
+            row["Id"] = json!(image.id);
+            row["Tags"] = json!(images.references(&image.id));
+            next = images
+                .find(&image.parent)
+                .ok()
+                .filter(|parent| parent.id == image.parent);
+        }
         Ok(Value::Array(rows))
     }
 
@@ -191,19 +201,23 @@ impl Engine {
             .await?;
         self.announce_removal(&image, &items);
         if prune {
-            items.extend(self.remove_unused_parents(image).await);
+            items.extend(self.remove_unused_parents(image, |_| true).await);
         }
         items.extend(self.sweep_layers().await?.iter().map(|id| deleted(id)));
         Ok(items)
     }
 
     /// Removes the ancestors of a removed image, up to the first with a name, a child or a container.
-    async fn remove_unused_parents(&self, mut child: Arc<Image>) -> Vec<image::DeleteItem> {
+    async fn remove_unused_parents(
+        &self,
+        mut child: Arc<Image>,
+        may_go: impl Fn(&Image) -> bool,
+    ) -> Vec<image::DeleteItem> {
         let images = &self.inner.images;
         let mut items = Vec::new();
-        while let Ok(file) = child.parsed()
-            && let Ok(parent) = images.find(&file.parent)
-            && parent.id == file.parent
+        while let Ok(parent) = images.find(&child.parent)
+            && parent.id == child.parent
+            && may_go(&parent)
             && !images.is_named(&parent.id)
             && !images.parents().contains(&parent.id)
             && let Ok(removed) = images.remove(&parent.id, false, &self.image_users()).await
@@ -269,8 +283,19 @@ impl Engine {
                     items.extend(removed);
                 }
             }
+            // The steps of its build go with it, although they may lack the label of a filter.
+            let is_step = |parent: &Image| {
+                parent.step.is_some() && !kept.iter().any(|kept| kept.id == parent.id)
+            };
+            items.extend(self.remove_unused_parents(image, is_step).await);
         }
         let layers = self.sweep_layers().await?;
+        // The answer says that the space is free.
+        blocking(|| {
+            trash::wait();
+            Ok(())
+        })
+        .await?;
         let freed = layers.iter().filter_map(|layer| sizes.get(layer).copied());
         let freed = freed.fold(0, u64::saturating_add);
         items.extend(layers.iter().map(|id| deleted(id)));

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use super::blobs::{self, Blob};
 use super::transfer::Progress;
 use crate::engine::Engine;
-use crate::image::load::JSON_LIMIT;
+use crate::image::load_archive::JSON_LIMIT;
 use crate::image::report::Report;
 use crate::model::image::{ImageFile, Owner};
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use engine_types::{Error, Result};
-use flate2::write::GzEncoder;
 use futures_util::future::try_join_all;
 use image_name::{Reference, canonical};
 use registry::{Access, Credentials, Descriptor, Repository};
@@ -15,6 +14,7 @@ use tokio::sync::mpsc;
 use super::blobs::{self, Blob};
 use super::transfer::{Progress, progress};
 use crate::archive::chunks::ChunkWriter;
+use crate::archive::gzip;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
 use crate::image::report::Report;
@@ -266,7 +266,7 @@ impl Layer<'_> {
                 size: 0,
             };
             let mut tar = Counted {
-                inner: GzEncoder::new(out, flate2::Compression::default()),
+                inner: gzip::Encoder::new(out).doing("compress a layer")?,
                 written: 0,
                 total,
                 report,
@@ -314,7 +314,7 @@ impl Write for Hashed {
 
 /// Reports how much of the layer has been read.
 struct Counted<W: Write> {
-    inner: GzEncoder<W>,
+    inner: gzip::Encoder<W>,
     written: u64,
     total: u64,
     report: Report,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::engine::Engine;
 use crate::error::Doing;
-use crate::image::load::JSON_LIMIT;
+use crate::image::load_archive::JSON_LIMIT;
 use crate::model::image::ImageFile;
 
 impl Engine {

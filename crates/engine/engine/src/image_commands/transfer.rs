@@ -11,8 +11,7 @@ use tokio::sync::mpsc;
 use super::pin::PinnedLayers;
 use crate::archive::chunks::{ChunkReader, ChunkWriter, Chunks};
 use crate::engine::Engine;
-use crate::error::{Doing, blocking};
-use crate::files::directory::TempFolder;
+use crate::error::blocking;
 use crate::image::load;
 use crate::image::save;
 
@@ -95,19 +94,15 @@ impl Engine {
     /// `docker load`: reads a docker-archive or an OCI layout.
     pub async fn image_load(&self, body: Chunks, platforms: &[&str]) -> Result<Progress> {
         let platforms = parse_platforms(platforms)?;
-        let spool = TempFolder::new(&self.inner.tmp, "load-").doing("create a spool directory")?;
         let engine = self.clone();
         Ok(self.add_images(async move |send| {
             let images = &engine.inner.images;
             let _images = images.removals.read().await;
+            // This waits for the end of the load.
+            engine.sweep_layers_soon();
             let inner = engine.inner.clone();
             let found = blocking(move || {
-                load::load(
-                    &inner.images.layers,
-                    ChunkReader::new(body),
-                    spool.path(),
-                    &platforms,
-                )
+                load::load(&inner.images.layers, ChunkReader::new(body), &platforms)
             })
             .await?;
             for found in found {

@@ -21,6 +21,12 @@ pub(crate) struct Image {
     pub tagged: Time,
     #[serde(default)]
     pub owner: Owner,
+    /// For the result of a build's step: the key by which later builds find it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<String>,
+    /// [`ImageFile::parent`]
+    #[serde(skip)]
+    pub parent: String,
 }
 
 /// For whom an image is here.
@@ -42,8 +48,8 @@ impl Owner {
 impl Image {
     /// Reads a stored image. Its configuration file must be valid, because it names the layers that the image needs.
     pub fn decode(bytes: &[u8]) -> serde_json::Result<Self> {
-        let image: Self = serde_json::from_slice(bytes)?;
-        image.parse()?;
+        let mut image: Self = serde_json::from_slice(bytes)?;
+        image.parent = image.parse()?.parent;
         Ok(image)
     }
 
@@ -75,7 +81,7 @@ pub(crate) struct ImageFile {
     pub history: Vec<History>,
     #[serde(deserialize_with = "engine_types::null_default")]
     pub os: String,
-    /// Id of the image that a committed one was made from.
+    /// Id of the image that a committed or built one was made from.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub parent: String,
     #[serde(deserialize_with = "engine_types::null_default")]

@@ -94,8 +94,9 @@ pub(super) fn adopt(
             LayerTar::Parts(parts) => return write_parts(parts, split).doing(what),
             LayerTar::Whole(tar) => compression::reader(tar)?,
         };
-        let found = unpack::describe(tar, split).doing(what)?;
-        if !diff_id.ends_with(&found.digest) {
+        let mut tar = digest_io::HashReader::<sha2::Sha256, _>::new(tar);
+        let found = unpack::describe(&mut tar, split).doing(what)?;
+        if !diff_id.ends_with(&hex::encode(tar.finalize())) {
             return Err(Error::system(format!("layer {diff_id} is damaged")));
         }
         Ok(Meta {

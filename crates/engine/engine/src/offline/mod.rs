@@ -90,9 +90,13 @@ impl Store {
         self.records.write(vec![write]).await
     }
 
-    /// The tags and digests of each image, by its id.
+    /// The tags and digests of each image, by its id. The steps of builds are left out, as in a listing.
     pub fn images(&self) -> BTreeMap<String, Vec<String>> {
+        let parents = self.images.parents();
         let all = self.images.all().into_iter();
+        let all = all.filter(|image| {
+            image.step.is_none() || !parents.contains(&image.id) || self.images.is_named(&image.id)
+        });
         all.map(|image| (image.id.clone(), self.names(&image.id)))
             .collect()
     }
@@ -166,6 +170,7 @@ impl Store {
         }
         self.records.write(writes).await?;
         self.images.layers.sweep(&layers);
+        crate::files::trash::wait();
         Ok(())
     }
 }

@@ -1,14 +1,15 @@
-//! Unpacks, reads, measures and removes file trees that may be hostile.
+//! Unpacks, reads, copies, measures and removes file trees that may be hostile.
 
 use std::path::Path;
 
 use engine_types::{Error, Result};
 
+pub use super::copy::{Destination, Source, make_folder, remove_where};
 use crate::archive::chunks::{ChunkReader, Chunks};
 use crate::archive::{compression, unpack};
 use crate::error::Doing;
 pub use crate::files::directory::{TempFolder, remove_dir, set_mode};
-pub use crate::files::root::Root;
+pub use crate::files::root::{Root, absolute};
 pub use crate::files::tree::{measure, size};
 
 /// Returns the free bytes of the file system that has `path`.

@@ -1,9 +1,8 @@
 //! Reads and adds images, layer by layer.
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use engine_types::container::HealthConfig;
 use engine_types::{Error, Result};
 use image_name::{Reference, canonical};
 use registry::Platform;
@@ -11,9 +10,8 @@ use tokio::sync::OwnedRwLockReadGuard;
 
 use crate::archive::chunks::{ChunkReader, Chunks};
 use crate::engine::Engine;
+use crate::image::save;
 use crate::image::store::Images;
-use crate::image::{load, save};
-use crate::image_commands::pin::PinnedLayers;
 use crate::model::image::ImageFile;
 
 /// A handle on the engine's images. The methods that read or write layers block.
@@ -68,23 +66,10 @@ impl ImageStore {
         (image.id == id).then(|| image.file.clone())
     }
 
-    pub fn health_check(&self, id: &str) -> Result<Option<HealthConfig>> {
-        let file = self.images().find(id)?.parsed()?;
-        Ok(file.config.and_then(|config| config.healthcheck))
-    }
-
     /// Returns the folders of an image's layers, the top layer first.
     pub fn layer_folders(&self, id: &str) -> Result<Vec<PathBuf>> {
         let file = self.images().find(id)?.parsed()?;
         Ok(self.images().layers.stack(&file.rootfs.diff_ids))
-    }
-
-    /// Writes an image as `docker save` does.
-    pub fn save(&self, id: &str, out: &mut impl Write) -> Result<()> {
-        let selected = save::select(self.images(), &[id.to_owned()])?;
-        let images = selected.iter().map(|s| s.image.clone()).collect();
-        let _pinned = PinnedLayers::new(&self.engine, images)?;
-        save::write(self.images(), &selected, out)
     }
 
     /// Returns the length of a layer's tar, if the engine has the layer.
@@ -123,11 +108,6 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Stores the layers of an image in the `dir:` format. Returns the image's configuration file.
-    pub fn add_layers_from(&self, dir: &Path) -> Result<String> {
-        Ok(load::directory(&self.images().layers, dir)?.file)
-    }
-
     /// Checks an image's configuration file. Returns the first of its layers that the engine lacks.
     pub fn missing_layer(&self, config: &str) -> Result<Option<String>> {
         let file = ImageFile::parse_new(config).map_err(Error::invalid)?;
@@ -143,10 +123,15 @@ impl ImageStore {
     /// Stores and tags an image whose layers are stored already. Returns its id.
     pub async fn add(&self, config: String, tags: &[Reference]) -> Result<String> {
         let id = self.images().add(config).await?;
-        for tag in tags {
-            let name = self.images().tag(&id, tag).await?;
-            self.engine.image_event("tag", &id, Some(name));
-        }
+        self.tag(&id, tags).await?;
         Ok(id)
+    }
+
+    pub async fn tag(&self, id: &str, tags: &[Reference]) -> Result<()> {
+        for tag in tags {
+            let name = self.images().tag(id, tag).await?;
+            self.engine.image_event("tag", id, Some(name));
+        }
+        Ok(())
     }
 }

@@ -17,7 +17,7 @@ fn a_saved_image_is_the_same_after_loading() {
         engine.image_remove("me/box:v1", false, true).await.unwrap();
         let removed = engine.image_remove("busybox", false, true).await.unwrap();
         assert!(removed.iter().any(|item| item.deleted == before.id));
-        assert!(crate::world::entries(&world.config.data_root.join("layers")).is_empty());
+        assert!(world.layers().await.is_empty());
         let both = [
             "Loaded image: busybox:latest\n",
             "Loaded image: me/box:v1\n",
@@ -47,7 +47,6 @@ fn a_saved_image_is_the_same_after_loading() {
 fn an_image_that_is_removed_during_a_save_is_saved_whole() {
     in_world(async |world| {
         let engine = &world.engine;
-        let layers = || crate::world::entries(&world.config.data_root.join("layers"));
         // Far more than a save buffers, so it waits for its reader.
         let content = vec![7_u8; 64 << 10];
         let mut tar = tar::Builder::new(Vec::new());
@@ -66,10 +65,14 @@ fn an_image_that_is_removed_during_a_save_is_saved_whole() {
 
         engine.image_remove("big:1", false, true).await.unwrap();
         engine.image_remove("busybox", false, true).await.unwrap();
-        assert_eq!(layers().len(), 1, "only the layer that is read stays");
+        assert_eq!(
+            world.layers().await.len(),
+            1,
+            "only the layer that is read stays"
+        );
         let archive = collect(second).await;
         assert_eq!(registry::digest(&archive), registry::digest(&expected));
-        while !layers().is_empty() {
+        while !world.layers().await.is_empty() {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
     });

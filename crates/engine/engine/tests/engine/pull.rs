@@ -221,7 +221,7 @@ fn bad_registries_cause_clear_errors_and_leave_nothing() {
         assert_eq!((left("layers"), left("downloads")), (2, 0));
         let name = format!("{address}/breaks:1");
         world.engine.image_remove(&name, false, true).await.unwrap();
-        assert_eq!(left("layers"), 1);
+        assert_eq!(world.layers().await.len(), 1);
         check("breaks-without-ranges", "").await;
         let name = format!("{address}/breaks-without-ranges:1");
         world.engine.image_remove(&name, false, true).await.unwrap();

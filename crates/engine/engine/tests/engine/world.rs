@@ -174,6 +174,17 @@ impl World {
         }
     }
 
+    /// The folders of the layers, once those of removed ones are gone.
+    pub async fn layers(&self) -> Vec<String> {
+        loop {
+            let names = entries(&self.config.data_root.join("layers"));
+            if !names.iter().any(|name| name.starts_with("tmp-")) {
+                return names;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    }
+
     pub async fn import(&self, name: &str, tar: Vec<u8>) -> String {
         let mut progress = self
             .engine
