@@ -224,6 +224,7 @@ vm-bench:
 bench:
 	@scripts/setup bench
 	scripts/bench target/release/pontoon
+	scripts/bench everyday target/release/pontoon
 	scripts/bench one-engine target/release/pontoon
 	scripts/bench anywhere target/release/pontoon
 	scripts/bench beside-docker target/release/pontoon

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
-use clap::{Parser, ValueEnum, value_parser};
+use clap::{Parser, value_parser};
 
 use crate::engine::{self, Engine};
 use crate::measures::{Aim, MEASURES, Measure, Other};
 use crate::meter::Cost;
-use crate::report::{Report, Row};
+use crate::report::{Format, Report, Row};
 use crate::world::{Take, World};
 use crate::{chart, versions};
 
@@ -17,7 +17,7 @@ use crate::{chart, versions};
 #[command(
     name = "bench",
     about = "Compares Pontoon with its peers, and fails if a figure is missing",
-    after_help = "More measurements: bench scale, bench anywhere, bench one-engine"
+    after_help = "More measurements: bench everyday, bench scale, bench anywhere, bench one-engine"
 )]
 struct Options {
     /// Pontoon's program
@@ -43,12 +43,6 @@ struct Options {
     /// How the figures are printed
     #[arg(long, default_value = "table")]
     format: Format,
-}
-
-#[derive(Clone, Copy, ValueEnum)]
-enum Format {
-    Table,
-    Json,
 }
 
 /// The program of `--against` if the lab runs that, and the engines of its hosts.
@@ -95,10 +89,7 @@ pub fn run() -> Result<()> {
     if !options.kernel_peers && options.only.is_empty() {
         eprintln!("make vm-bench compares with the kernel's IPVS, ESP and WireGuard");
     }
-    match options.format {
-        Format::Table => report.print_table(&versions),
-        Format::Json => report.print_json(&versions),
-    }
+    report.print(options.format, &versions);
     let left: Vec<_> = worlds.into_values().flat_map(World::down).collect();
     report.ensure_complete()?;
     if let Some(file) = &options.chart {

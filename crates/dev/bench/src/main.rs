@@ -9,7 +9,7 @@
 //!
 //! `bench --help` has the options. `bench dns-load SERVER NAME`, `tcp-serve HOW PORT`,
 //! `tcp-load ADDRESS CLIENTS` and `tcp-connects ADDRESS CLIENTS` are this program inside a container's network namespace.
-//! `bench scale --help` lists the measurements of large hosts and swarms,
+//! `bench everyday --help` lists the measurements of everyday commands, `bench scale --help` those of large hosts and swarms,
 //! `bench anywhere --help` those of a swarm behind NATs, `bench beside-docker --help` those of a mesh of Docker's hosts, and
 //! `bench one-engine --help` those of the whole swarm as one engine.
 
@@ -28,6 +28,7 @@ mod crowd;
 mod dns;
 mod encrypted;
 mod engine;
+mod everyday;
 mod failover;
 mod filtered;
 mod flannel;
@@ -64,6 +65,7 @@ fn main() -> Result<()> {
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words[..] {
         ["scale", ..] => scale::run(&args),
+        ["everyday", ..] => everyday::run(&args),
         ["anywhere", ..] => anywhere::run(&args),
         ["beside-docker", ..] => beside_docker::run(&args),
         ["one-engine", ..] => one_engine::run(&args),

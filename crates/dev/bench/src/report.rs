@@ -5,6 +5,12 @@ use anyhow::{Result, ensure};
 use crate::measures::Aim;
 use crate::statistics::Spread;
 
+#[derive(Clone, Copy, clap::ValueEnum)]
+pub enum Format {
+    Table,
+    Json,
+}
+
 #[derive(Default)]
 pub struct Report {
     rows: Vec<Row>,
@@ -62,6 +68,14 @@ impl Report {
         }
     }
 
+    /// Adds a row that sums up all others. They must be times.
+    pub fn add_geometric_mean(&mut self, other: &str, aim: Aim) {
+        let logarithms = self.rows.iter().map(|row| row.ratio.median.ln());
+        let mean = (logarithms.sum::<f64>() / self.rows.len() as f64).exp();
+        let row = Row::new("geometric mean", "ratio", aim, other, &[mean], &[1.0]);
+        self.rows.push(row);
+    }
+
     /// Returns how many times better Pontoon is in a figure than its first peer.
     pub fn advantage(&self, name: &str) -> Option<f64> {
         let row = self.rows.iter().find(|row| row.name == name)?;
@@ -78,6 +92,13 @@ impl Report {
             ensure!(row.ratio.median.is_normal(), "no ratio: {}", row.name);
         }
         Ok(())
+    }
+
+    pub fn print(&self, format: Format, versions: &str) {
+        match format {
+            Format::Table => self.print_table(versions),
+            Format::Json => self.print_json(versions),
+        }
     }
 
     pub fn print_table(&self, versions: &str) {
@@ -103,7 +124,7 @@ impl Report {
         }
     }
 
-    pub fn print_json(&self, versions: &str) {
+    fn print_json(&self, versions: &str) {
         for r in &self.rows {
             println!(
                 "{}",
