@@ -16,7 +16,7 @@ const FILES: [(&str, &str); 7] = [
     (
         "steps/Dockerfile",
         "FROM busybox\nARG VERSION=1\nENV HOME=/app\nWORKDIR /app\nCOPY Dockerfile .\n\
-         RUN mkdir data\nRUN echo $VERSION >version\nRUN adduser -D app\nUSER app\nCMD [\"true\"]\n",
+         RUN mkdir data\nRUN echo $VERSION >version\nRUN chown nobody data\nUSER nobody\nCMD [\"true\"]\n",
     ),
     ("many/Dockerfile", "FROM busybox\nCOPY . /many\n"),
     ("large/Dockerfile", "FROM busybox\nCOPY file /large\n"),
@@ -30,7 +30,7 @@ const FILES: [(&str, &str); 7] = [
     (
         "stack.yaml",
         "version: '3.8'\nservices:\n\
-         \x20 web: {image: busybox, command: sleep 1d, init: true, configs: [page], deploy: {replicas: 2, endpoint_mode: dnsrr}}\n\
+         \x20 web: {image: busybox, command: sleep 1d, init: true, configs: [page], deploy: {replicas: 2, endpoint_mode: dnsrr, update_config: {monitor: 1ms}}}\n\
          configs: {page: {file: page.html, name: 'page${VERSION:-}'}}\n",
     ),
     ("page.html", "winter\n"),

@@ -78,42 +78,41 @@ pub const ONCE: &str = "
     docker volume create standing
 ";
 
-const CREATE: &str = "docker create --name x --init busybox sleep 1d";
-const RUN: &str = "docker run -d --name x --init -p 8000:80 busybox sleep 1d";
-const RM: &str = "docker rm -f x";
-const RMI: &str = "docker rmi x";
-const SERVICE: &str = "docker service create -q --name x --init --endpoint-mode dnsrr --update-monitor 1ms --replicas 2 busybox sleep 1d";
+const CREATE: &str = "docker create --name new --init busybox sleep 1d";
+const RUN: &str = "docker run -d --name new --init -p 8000:80 busybox sleep 1d";
+const RM: &str = "docker rm -f new";
+const RMI: &str = "docker rmi new";
+const SERVICE: &str = "docker service create -q --name new --init --endpoint-mode dnsrr --update-monitor 1ms --replicas 2 busybox sleep 1d";
 const SERVICE_RM: &str =
-    "docker service rm x; while docker ps -a | grep -q ' x[.]'; do sleep 0.1; done";
-const STACK: &str = "docker stack deploy -q --detach=false --resolve-image never -c stack.yaml x";
-const STACK_RM: &str =
-    "docker stack rm --detach=false x; while docker network inspect x_default; do sleep 0.1; done";
+    "docker service rm new; while docker ps -a | grep -q ' new[.]'; do sleep 0.1; done";
+const STACK: &str = "docker stack deploy -q --detach=false --resolve-image never -c stack.yaml new";
+const STACK_RM: &str = "docker stack rm --detach=false new; while docker network inspect new_default; do sleep 0.1; done";
 const UP: &str = "$COMPOSE up -d";
 const DOWN: &str = "$COMPOSE down -v";
-/// Makes the registry forget the repository `x`, so that it takes the layers again.
+/// Makes the registry forget the repository `new`, so that it takes the layers again.
 const UNPUSH: &str =
-    "docker rmi 127.0.0.1:5000/x; rm -r $REGISTRY/docker/registry/v2/repositories/x";
+    "docker rmi 127.0.0.1:5000/new; rm -r $REGISTRY/docker/registry/v2/repositories/new";
 
 #[rustfmt::skip] // A table: one line each.
 pub const COMMANDS: &[Timed] = &[
     // Containers.
     timed("docker create", CREATE).then(RM),
-    plain("docker start x").between(CREATE, RM),
+    plain("docker start new").between(CREATE, RM),
     timed("docker run -d, with a port", RUN).then(RM),
     plain("docker run --rm busybox true"),
     plain("docker run --rm --network att busybox true"),
     plain("docker run --rm -v standing:/data busybox true"),
-    plain("docker stop x").between(RUN, RM),
-    plain("docker kill x").between(RUN, RM),
-    plain("docker restart x").between(RUN, RM),
-    plain("docker pause x").between(RUN, RM),
-    plain("docker unpause x").between("docker run -d --name x busybox sleep 1d; docker pause x", RM),
-    plain("docker rename x y").between(RUN, "docker rm -f y"),
-    plain("docker update --cpus 1 x").between(RUN, RM),
-    plain("docker rm x").between(CREATE, ""),
-    plain("docker rm -f x").between(RUN, ""),
-    timed("docker rm, many files", "docker rm x").between("docker create --name x busybox true; docker cp many x:/", "").large(),
-    timed("docker container prune", "docker container prune -f --filter label=x").between("for i in 1 2 3 4 5; do docker create -l x busybox true; done", ""),
+    plain("docker stop new").between(RUN, RM),
+    plain("docker kill new").between(RUN, RM),
+    plain("docker restart new").between(RUN, RM),
+    plain("docker pause new").between(RUN, RM),
+    plain("docker unpause new").between("docker run -d --name new busybox sleep 1d; docker pause new", RM),
+    plain("docker rename new other").between(RUN, "docker rm -f other"),
+    plain("docker update --cpus 1 new").between(RUN, RM),
+    plain("docker rm new").between(CREATE, ""),
+    plain("docker rm -f new").between(RUN, ""),
+    timed("docker rm, many files", "docker rm new").between("docker create --name new busybox true; docker cp many new:/", "").large(),
+    timed("docker container prune", "docker container prune -f --filter label=new").between("for i in 1 2 3 4 5; do docker create -l new busybox true; done", ""),
     plain("docker wait talker"),
     plain("docker exec c1 true"),
     timed("docker exec, bulk input", "docker exec -i c1 dd of=/dev/null bs=1M <large/file").large(),
@@ -121,7 +120,7 @@ pub const COMMANDS: &[Timed] = &[
     timed("docker run, bulk input", "docker run --rm -i busybox dd of=/dev/null bs=1M <large/file").large(),
     timed("docker run, bulk output", "docker run --rm --log-driver none busybox dd if=/dev/zero bs=1M count=200").large(),
     timed("docker run, 200,000 logged lines", "docker run --rm busybox seq 200000").large(),
-    timed("docker attach", "echo | docker attach x").between("docker run -di --name x busybox head -n 1", RM),
+    timed("docker attach", "echo | docker attach new").between("docker run -di --name new busybox head -n 1", RM),
     plain("docker logs --tail 10 talker"),
     timed("docker logs, 200,000 lines", "docker logs talker").large(),
     plain("docker ps"),
@@ -132,54 +131,54 @@ pub const COMMANDS: &[Timed] = &[
     plain("docker stats --no-stream c1").large(),
     plain("docker diff c1"),
     timed("docker diff, many files", "docker diff full"),
-    timed("docker cp in", "docker cp small.txt x:/").between(RUN, RM),
-    timed("docker cp in, a large file", "docker cp large/file x:/").between(RUN, RM).large(),
-    timed("docker cp in, many files", "docker cp many x:/").between(RUN, RM).large(),
+    timed("docker cp in", "docker cp small.txt new:/").between(RUN, RM),
+    timed("docker cp in, a large file", "docker cp large/file new:/").between(RUN, RM).large(),
+    timed("docker cp in, many files", "docker cp many new:/").between(RUN, RM).large(),
     timed("docker cp out", "docker cp c1:/etc/passwd -"),
     timed("docker cp out, a large file", "docker cp full:/large -").large(),
     timed("docker cp out, many files", "docker cp full:/many -").large(),
     plain("docker export c1"),
     timed("docker export, large", "docker export full").large(),
-    plain("docker commit c1 x").then(RMI),
-    timed("docker commit, large", "docker commit full x").then(RMI).large(),
+    plain("docker commit c1 new").then(RMI),
+    timed("docker commit, large", "docker commit full new").then(RMI).large(),
     // Images.
-    timed("docker build, a few steps", "docker build --no-cache -t x steps").then(RMI).large(),
-    timed("docker build, all cached", "docker build -t x steps").between("docker build -t x steps", RMI).large(),
-    timed("docker build, COPY of many files", "docker build -t x many").then(RMI).large(),
-    timed("docker build, COPY of many files, cached", "docker build -t x many").between("docker build -t x many", RMI).large(),
-    timed("docker build, COPY of a large file", "docker build -t x large").then(RMI).large(),
-    timed("docker import", "docker import small.tar x").then(RMI),
-    timed("docker import, a large file", "docker import large.tar x").then(RMI).large(),
-    timed("docker import, many files", "docker import many.tar x").then(RMI).large(),
+    timed("docker build, a few steps", "docker build --no-cache -t new steps").then(RMI).large(),
+    timed("docker build, all cached", "docker build -t new steps").between("docker build -t new steps", RMI).large(),
+    timed("docker build, COPY of many files", "docker build -t new many").then(RMI).large(),
+    timed("docker build, COPY of many files, cached", "docker build -t new many").between("docker build -t new many", RMI).large(),
+    timed("docker build, COPY of a large file", "docker build -t new large").then(RMI).large(),
+    timed("docker import", "docker import small.tar new").then(RMI),
+    timed("docker import, a large file", "docker import large.tar new").then(RMI).large(),
+    timed("docker import, many files", "docker import many.tar new").then(RMI).large(),
     timed("docker load", "docker load -i small.image").then("docker rmi saved"),
     timed("docker load, a large file", "docker load -i large.image").then("docker rmi saved").large(),
     timed("docker load, many files", "docker load -i many.image").then("docker rmi saved").large(),
     plain("docker save busybox"),
-    timed("docker save, a large file", "docker save x").between("docker import large.tar x", RMI).large(),
-    timed("docker save, many files", "docker save x").between("docker import many.tar x", RMI).large(),
+    timed("docker save, a large file", "docker save new").between("docker import large.tar new", RMI).large(),
+    timed("docker save, many files", "docker save new").between("docker import many.tar new", RMI).large(),
     timed("docker pull", "docker pull 127.0.0.1:5000/small").then("docker rmi 127.0.0.1:5000/small"),
     timed("docker pull, a large file", "docker pull 127.0.0.1:5000/large").then("docker rmi 127.0.0.1:5000/large").large(),
     timed("docker pull, many files", "docker pull 127.0.0.1:5000/many").then("docker rmi 127.0.0.1:5000/many").large(),
-    timed("docker push", "docker push 127.0.0.1:5000/x").between("date +%N >now; tar -c now | docker import - 127.0.0.1:5000/x", UNPUSH),
-    timed("docker push, a large file", "docker push 127.0.0.1:5000/x").between("date +%N >now; tar -c now large | docker import - 127.0.0.1:5000/x", UNPUSH).large(),
-    timed("docker rmi", RMI).between("docker import small.tar x", ""),
-    timed("docker rmi, many files", RMI).between("docker import many.tar x", "").large(),
+    timed("docker push", "docker push 127.0.0.1:5000/new").between("date +%N >now; tar -c now | docker import - 127.0.0.1:5000/new", UNPUSH),
+    timed("docker push, a large file", "docker push 127.0.0.1:5000/new").between("date +%N >now; tar -c now large | docker import - 127.0.0.1:5000/new", UNPUSH).large(),
+    timed("docker rmi", RMI).between("docker import small.tar new", ""),
+    timed("docker rmi, many files", RMI).between("docker import many.tar new", "").large(),
     timed("docker image prune", "docker image prune -f").between("docker import small.tar", ""),
-    plain("docker tag busybox x").then(RMI),
+    plain("docker tag busybox new").then(RMI),
     plain("docker images"),
     plain("docker history busybox"),
     plain("docker image inspect busybox"),
     // Networks and volumes.
-    plain("docker network create x").then("docker network rm x"),
-    plain("docker network rm x").between("docker network create x", ""),
-    plain("docker network prune -f --filter label=x").between("docker network create --label x x", ""),
+    plain("docker network create new").then("docker network rm new"),
+    plain("docker network rm new").between("docker network create new", ""),
+    plain("docker network prune -f --filter label=new").between("docker network create --label new new", ""),
     plain("docker network connect bridge c1").then("docker network disconnect bridge c1"),
     plain("docker network disconnect bridge c1").between("docker network connect bridge c1", ""),
     plain("docker network ls"),
     plain("docker network inspect att"),
-    plain("docker volume create x").then("docker volume rm x"),
-    plain("docker volume rm x").between("docker volume create x", ""),
-    timed("docker volume rm, many files", "docker volume rm x").between("docker run --rm -i -v x:/x busybox tar -xC /x <many.tar", "").large(),
+    plain("docker volume create new").then("docker volume rm new"),
+    plain("docker volume rm new").between("docker volume create new", ""),
+    timed("docker volume rm, many files", "docker volume rm new").between("docker run --rm -i -v new:/new busybox tar -xC /new <many.tar", "").large(),
     plain("docker volume prune -f").between("docker volume create", ""),
     plain("docker volume ls"),
     plain("docker volume inspect standing"),
@@ -196,23 +195,23 @@ pub const COMMANDS: &[Timed] = &[
     timed("docker node update", "docker node update --label-add round=$$ $(docker info -f '{{.Swarm.NodeID}}')"),
     plain("docker swarm join-token worker"),
     plain("docker swarm update --task-history-limit 5"),
-    plain("docker secret create x small.txt").then("docker secret rm x"),
-    plain("docker secret rm x").between("docker secret create x small.txt", ""),
+    plain("docker secret create new small.txt").then("docker secret rm new"),
+    plain("docker secret rm new").between("docker secret create new small.txt", ""),
     plain("docker secret ls"),
-    plain("docker config create x small.txt").then("docker config rm x"),
+    plain("docker config create new small.txt").then("docker config rm new"),
     plain("docker config inspect standing"),
     timed("docker service create", SERVICE).then(SERVICE_RM).large(),
-    plain("docker service update -q --force x").between(SERVICE, SERVICE_RM).large(),
-    plain("docker service scale x=6").between(SERVICE, SERVICE_RM).large(),
-    timed("docker service create, a job", "docker service create -q --name x --mode replicated-job busybox true").then(SERVICE_RM).large(),
+    plain("docker service update -q --force new").between(SERVICE, SERVICE_RM).large(),
+    plain("docker service scale new=6").between(SERVICE, SERVICE_RM).large(),
+    timed("docker service create, a job", "docker service create -q --name new --mode replicated-job busybox true").then(SERVICE_RM).large(),
     plain("docker service ls"),
     plain("docker service ps standing"),
     plain("docker service inspect standing"),
     plain("docker service logs standing"),
     timed("docker stack deploy", STACK).then(STACK_RM).large(),
-    timed("docker stack deploy, a changed config", "echo $$ >page.html; docker stack deploy -q --detach=false --resolve-image never -c stack.yaml x")
-        .beside("echo $$ >page.html; VERSION=2 docker stack deploy -q --detach=false --resolve-image never -c stack.yaml x").between(STACK, STACK_RM).large(),
-    plain("docker stack rm --detach=false x").between(STACK, "while docker network inspect x_default; do sleep 0.1; done").large(),
+    timed("docker stack deploy, a changed config", "echo $$ >page.html; docker stack deploy -q --detach=false --resolve-image never -c stack.yaml new")
+        .beside("echo $$ >page.html; VERSION=2 docker stack deploy -q --detach=false --resolve-image never -c stack.yaml new").between(STACK, STACK_RM).large(),
+    plain("docker stack rm --detach=false new").between(STACK, "while docker network inspect new_default; do sleep 0.1; done").large(),
     // Other clients.
     timed("compose up", UP).then(DOWN).large(),
     timed("compose up, no change", UP).between(UP, DOWN).large(),
@@ -221,7 +220,7 @@ pub const COMMANDS: &[Timed] = &[
     timed("compose run", "$COMPOSE run --rm db true").then(DOWN).large(),
     timed("docker-py, 10 runs", "$PYTHON -c 'import docker; c = docker.from_env(); [c.containers.run(\"busybox\", \"true\", remove=True) for _ in range(10)]'").large(),
     timed("docker-py, 100 lists", "$PYTHON -c 'import docker; c = docker.from_env(); [c.containers.list() for _ in range(100)]'").large(),
-    timed("docker-py, build", "$PYTHON -c 'import docker; docker.from_env().images.build(path=\"steps\", tag=\"x\", rm=True, nocache=True)'").then(RMI).large(),
+    timed("docker-py, build", "$PYTHON -c 'import docker; docker.from_env().images.build(path=\"steps\", tag=\"new\", rm=True, nocache=True)'").then(RMI).large(),
     // Pontoon's listings, beside the nearest of Docker's.
     timed("pontoon ps", "$PONTOON ps").beside("docker ps"),
     timed("pontoon network ls", "$PONTOON network ls").beside("docker network ls"),
