@@ -430,3 +430,53 @@ fn a_prune_spares_a_running_build_and_only_builds_that_name_an_image_trust_it() 
     assert_eq!(cached_steps(&host, &folder), [0; 0]);
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_copy_gives_no_privileges_and_empty_variables_stop_the_build() {
+    let lab = TestLab::new(&[1]);
+    let [host] = lab.hosts();
+    let dockerfile = "FROM busybox AS base
+        RUN mkdir -m 2775 /shared && cp /etc/group /tool && chmod 4755 /tool
+        FROM base
+        VOLUME data
+        WORKDIR /shared/new
+        COPY program /
+        COPY --from=base /tool /kept
+        COPY --from=base --chown=5 /tool /given";
+    let folder = context(&host, "app", &[("Dockerfile", dockerfile), ("program", "")]);
+    host.ok(&format!("chmod 6755 {folder}/program"));
+    cached_steps(&host, &format!("-t app {folder}"));
+    assert_eq!(
+        host.ok("docker run --rm app stat -c %a . /program /kept /given"),
+        "2755\n755\n4755\n755"
+    );
+    host.ok("docker run --rm app grep ' /data ' /proc/mounts");
+
+    for (line, expected) in [
+        ("WORKDIR $UNSET", "WORKDIR $UNSET is empty"),
+        (
+            "COPY --chown=$U:$G program /",
+            "lacks the user or the group",
+        ),
+        (
+            "COPY ../program /",
+            "forbidden path outside the build context",
+        ),
+        (
+            "COPY --from=busybox /a /",
+            "COPY failed: stat /a: file does",
+        ),
+    ] {
+        std::fs::write(
+            format!("{folder}/Dockerfile"),
+            format!("FROM busybox\n{line}"),
+        )
+        .unwrap();
+        let built = host.sh(&format!("DOCKER_BUILDKIT=0 docker build {folder}"));
+        assert!(
+            built.status != 0 && built.stderr.contains(expected),
+            "{built:?}"
+        );
+    }
+    lab.assert_clean();
+}

@@ -40,7 +40,14 @@ impl Build {
                 .map(|text| words.whole(text))
                 .transpose()
         };
-        let owner = flag("chown")?;
+        let owner = flag("chown")?.filter(|owner| !owner.is_empty());
+        if let Some(owner) = &owner
+            && owner.split(':').any(str::is_empty)
+        {
+            return Err(Error::invalid(format!(
+                "--chown={owner} lacks the user or the group"
+            )));
+        }
         let mode = flag("chmod")?;
         let from = flag("from")?;
         let Some(target) = paths.pop().filter(|_| !paths.is_empty()) else {
@@ -55,11 +62,12 @@ impl Build {
             None => None,
         };
         let root = image.as_ref().map_or(&self.context, |image| &image.root);
+        let is_context = image.is_none();
         let mut sources = Vec::new();
         for path in paths {
             if !is_url(&path) && !is_git(&path) {
                 let root = root.clone();
-                sources.extend(blocking(move || find(&root, &path, is_add)).await?);
+                sources.extend(blocking(move || find(&root, &path, is_add, is_context)).await?);
             } else if !is_add {
                 return Err(Error::invalid("source can't be a URL for COPY"));
             } else if is_git(&path) {
@@ -132,13 +140,21 @@ impl Build {
 }
 
 /// Finds the files that a source names. It may have wildcards. `unpacks`: archives among them are unpacked.
-fn find(root: &Arc<Root>, written: &str, unpacks: bool) -> Result<Vec<Source>> {
+fn find(root: &Arc<Root>, written: &str, unpacks: bool, is_context: bool) -> Result<Vec<Source>> {
+    if is_context && written.starts_with("../") {
+        return Err(Error::invalid(format!(
+            "forbidden path outside the build context: {written}"
+        )));
+    }
     let path = absolute(Path::new(written));
     if !written.contains(['*', '?', '[']) {
         let missing = || {
-            Error::invalid(format!(
-                "file not found in build context or excluded by .dockerignore: stat {written}: file does not exist"
-            ))
+            let error = Error::invalid(format!("stat {written}: file does not exist"));
+            if is_context {
+                return error
+                    .context("file not found in build context or excluded by .dockerignore");
+            }
+            error
         };
         return Ok(vec![
             Source::find(root, path, unpacks)?.ok_or_else(missing)?,

@@ -49,7 +49,8 @@ pub(super) struct Instruction {
 }
 
 impl Dockerfile {
-    pub fn parse(text: &str) -> Result<Self> {
+    /// Reads up to the end of the stage `target`, unless that is empty. Later stages may be written for BuildKit.
+    pub fn parse(text: &str, target: &str) -> Result<Self> {
         let escape = escape_of(text)?;
         let mut instructions = Vec::new();
         let is_code = |(_, line): &(usize, &str)| {
@@ -57,6 +58,7 @@ impl Dockerfile {
         };
         let mut lines = (1..).zip(text.lines()).filter(is_code);
         let mut has_stage = false;
+        let mut has_target = false;
         while let Some((number, mut line)) = lines.next() {
             let mut whole = String::new();
             while let Some(start) = continued(line, escape) {
@@ -67,6 +69,12 @@ impl Dockerfile {
             let at_line =
                 |error: Error| error.context(format!("dockerfile parse error on line {number}"));
             let instruction = Instruction::parse(whole.trim()).map_err(at_line)?;
+            if has_target && instruction.name == "FROM" {
+                break;
+            }
+            has_target |= instruction
+                .stage_name()
+                .is_some_and(|name| name.eq_ignore_ascii_case(target));
             has_stage |= instruction.name == "FROM";
             if !has_stage && instruction.name != "ARG" {
                 return Err(at_line(Error::invalid("no build stage in current context")));
@@ -80,6 +88,11 @@ impl Dockerfile {
         }
         if instructions.is_empty() {
             return Err(Error::invalid("file with no instructions"));
+        }
+        if !target.is_empty() && !has_target {
+            return Err(Error::invalid(format!(
+                "target stage {target:?} could not be found"
+            )));
         }
         Ok(Self {
             escape,
@@ -263,7 +276,7 @@ mod tests {
     use super::*;
 
     fn texts(dockerfile: &str) -> Vec<String> {
-        let parsed = Dockerfile::parse(dockerfile).unwrap();
+        let parsed = Dockerfile::parse(dockerfile, "").unwrap();
         Vec::from_iter(parsed.instructions.into_iter().map(|one| one.text))
     }
 
@@ -285,6 +298,18 @@ mod tests {
     }
 
     #[test]
+    fn stages_after_the_target_are_not_read() {
+        let text = "FROM a AS app\nRUN b\nFROM app AS dev\nRUN --mount=x <<END\nnope\nEND";
+        assert_eq!(
+            Dockerfile::parse(text, "App").unwrap().instructions.len(),
+            2
+        );
+        assert!(Dockerfile::parse(text, "dev").is_err());
+        let error = Dockerfile::parse("FROM a", "app").unwrap_err();
+        assert!(error.message.contains("could not be found"), "{error}");
+    }
+
+    #[test]
     fn mistakes_are_named_with_their_line() {
         for (line, expected) in [
             ("NOPE x", "line 2: unknown instruction: NOPE"),
@@ -302,7 +327,7 @@ mod tests {
             ("ONBUILD FROM a", "FROM isn't allowed"),
             ("WORKDIR", "WORKDIR requires at least one argument"),
         ] {
-            let error = Dockerfile::parse(&format!("FROM a\n{line}")).unwrap_err();
+            let error = Dockerfile::parse(&format!("FROM a\n{line}"), "").unwrap_err();
             assert!(error.message.contains(expected), "{line}: {error}");
         }
         texts("FROM a\nRUN echo '<<EOF' $((1<<2)); cat <<<text\nONBUILD RUN --mount=x y");

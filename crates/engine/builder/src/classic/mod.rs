@@ -45,10 +45,10 @@ pub(crate) fn build(engine: &Engine, tar: Chunks, options: BuildOptions) -> Resu
     Ok(progress(async move |messages| {
         let built = async {
             let (context, text) = context::read(&engine, &dir, tar, &options, &messages).await?;
-            let dockerfile = Dockerfile::parse(&text)?;
+            let dockerfile = Dockerfile::parse(&text, &options.target)?;
             let mut build = Build {
                 images: ImageStore::new(&engine),
-                held: HeldImages::new(&ImageStore::new(&engine)),
+                held: Arc::new(HeldImages::new(&ImageStore::new(&engine))),
                 config_bytes: 0,
                 engine,
                 args: Args::new(&options)?,
@@ -83,8 +83,9 @@ pub(crate) fn build(engine: &Engine, tar: Chunks, options: BuildOptions) -> Resu
 
 impl Build {
     /// Returns the last messages for the client.
-    async fn run(&mut self, all: Vec<Instruction>, tags: &[Reference]) -> Result<Vec<Value>> {
-        let all = self.select(all)?;
+    async fn run(&mut self, mut all: Vec<Instruction>, tags: &[Reference]) -> Result<Vec<Value>> {
+        let labels = self.options.labels.iter();
+        all.extend(labels.map(|(key, value)| Instruction::label(key, value, self.escape)));
         let mut stage = None;
         for (number, instruction) in (1..).zip(&all) {
             self.check_client()?;
@@ -136,27 +137,6 @@ impl Build {
             last.push(stream(&format!("Successfully tagged {}\n", tag.name())));
         }
         Ok(last)
-    }
-
-    /// Leaves out the stages after the target, and adds the request's labels.
-    fn select(&self, mut all: Vec<Instruction>) -> Result<Vec<Instruction>> {
-        let target = &self.options.target;
-        if !target.is_empty() {
-            let is_target = |one: &Instruction| {
-                one.stage_name()
-                    .is_some_and(|name| name.eq_ignore_ascii_case(target))
-            };
-            let Some(start) = all.iter().position(is_target) else {
-                return Err(Error::invalid(format!(
-                    "target stage {target:?} could not be found"
-                )));
-            };
-            let rest = all[start + 1..].iter().take_while(|one| one.name != "FROM");
-            all.truncate(start + 1 + rest.count());
-        }
-        let labels = self.options.labels.iter();
-        all.extend(labels.map(|(key, value)| Instruction::label(key, value, self.escape)));
-        Ok(all)
     }
 
     /// Turns a failure into the last messages. The CLI exits with the code of a failed `RUN`.

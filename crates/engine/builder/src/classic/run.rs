@@ -1,5 +1,6 @@
 //! `RUN`: a container of the stage's image, whose changes become a layer.
 
+use engine::toolkit::STEP_LABEL;
 use engine::toolkit::syntax::shell;
 use engine::{Engine, StdStream, WaitCondition};
 use engine_types::container::{Config, CreateRequest, HealthConfig, HostConfig, LogConfig};
@@ -8,9 +9,6 @@ use engine_types::{Error, Result};
 
 use super::dockerfile::Instruction;
 use super::state::{Build, Stage, cancelled};
-
-/// Marks the containers that nobody wants once their build has ended.
-const STEP_LABEL: &str = "org.pontoon.build-step";
 
 /// Removes the containers of the builds that ran when the last daemon ended. Call this before any build begins.
 pub(crate) fn remove_abandoned_steps(engine: &Engine) {

@@ -55,6 +55,7 @@ impl Build {
             author: String::new(),
             has_own_cmd: false,
             uses_cache: !self.options.no_cache,
+            held: self.held.clone(),
         };
         self.args.begin_stage();
         if !triggers.is_empty() {

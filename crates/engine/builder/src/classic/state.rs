@@ -23,7 +23,7 @@ const MAX_CONFIGS: usize = 64 << 20;
 pub(super) struct Build {
     pub engine: Engine,
     pub images: ImageStore,
-    pub held: HeldImages,
+    pub held: Arc<HeldImages>,
     /// The size of the steps' configurations so far.
     pub config_bytes: usize,
     pub options: BuildOptions,
@@ -55,6 +55,7 @@ pub(super) struct Stage {
     pub has_own_cmd: bool,
     /// After one step that was not in the cache, no later one of the stage is taken from there.
     pub uses_cache: bool,
+    pub held: Arc<HeldImages>,
 }
 
 impl Stage {
@@ -65,6 +66,7 @@ impl Stage {
             command,
             author: self.author.clone(),
             config: self.config.clone(),
+            held: self.held.clone(),
         }
     }
 

@@ -15,20 +15,29 @@ use crate::files::tree::{Entry, walk};
 /// Attribute with a program's capabilities. Without it, `ping` would need root.
 pub(crate) const CAPABILITIES: &str = "security.capability";
 
-/// Writes the tree `top`. Its entries are named `path` and below, letter for letter: `.` gives `./` and `./file`.
-pub(crate) fn write(top: &Node, path: &Path, out: &mut impl Write) -> io::Result<()> {
-    write_with_mode(top, path, None, out)
+/// The modes that entries get.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Modes {
+    Kept,
+    Fixed(u32),
+    /// As after `chown`: no file is setuid or setgid, or has capabilities.
+    Unprivileged,
 }
 
-/// Like [`write()`]. With a mode, all entries have that one.
-pub(crate) fn write_with_mode(
+/// Writes the tree `top`. Its entries are named `path` and below, letter for letter: `.` gives `./` and `./file`.
+pub(crate) fn write(top: &Node, path: &Path, out: &mut impl Write) -> io::Result<()> {
+    write_with_modes(top, path, Modes::Kept, out)
+}
+
+/// Like [`write()`], with a choice of modes.
+pub(crate) fn write_with_modes(
     top: &Node,
     path: &Path,
-    mode: Option<u32>,
+    modes: Modes,
     out: &mut impl Write,
 ) -> io::Result<()> {
     let mut archive = Archive {
-        mode,
+        modes,
         ..Archive::new(out)
     };
     walk(top, path, |entry| archive.add(entry))?;
@@ -59,7 +68,7 @@ pub(crate) fn write_layer(upper: &Path, out: &mut impl Write) -> io::Result<()> 
 struct Archive<W: Write> {
     tar: tar::Builder<W>,
     links: HardLinks,
-    mode: Option<u32>,
+    modes: Modes,
 }
 
 impl<W: Write> Archive<W> {
@@ -67,7 +76,7 @@ impl<W: Write> Archive<W> {
         Self {
             tar: tar::Builder::new(out),
             links: HardLinks::default(),
-            mode: None,
+            modes: Modes::Kept,
         }
     }
 
@@ -111,7 +120,11 @@ impl<W: Write> Archive<W> {
         let Entry { node, path, .. } = entry;
         let (stat, kind) = (&node.stat, node.kind());
         let mut header = tar::Header::new_gnu();
-        header.set_mode(self.mode.unwrap_or(stat.st_mode & 0o7777));
+        header.set_mode(match self.modes {
+            Modes::Fixed(mode) => mode,
+            Modes::Unprivileged if !kind.is_dir() => stat.st_mode & 0o1777,
+            _ => stat.st_mode & 0o7777,
+        });
         header.set_uid(u64::from(stat.st_uid));
         header.set_gid(u64::from(stat.st_gid));
         header.set_mtime(u64::try_from(stat.st_mtime).unwrap_or(0));
@@ -133,7 +146,9 @@ impl<W: Write> Archive<W> {
                     return self.append(header, name, first.as_os_str().as_bytes(), io::empty());
                 }
                 let content = node.content()?;
-                if let Some(value) = node.xattr(CAPABILITIES, &mut [0; 64]) {
+                if self.modes != Modes::Unprivileged
+                    && let Some(value) = node.xattr(CAPABILITIES, &mut [0; 64])
+                {
                     let key = format!("SCHILY.xattr.{CAPABILITIES}");
                     self.tar.append_pax_extensions([(key.as_str(), value)])?;
                 }

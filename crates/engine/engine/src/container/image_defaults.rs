@@ -33,7 +33,14 @@ pub(crate) fn merge(config: &mut Config, image: &Config) {
             .insert(&port, nothing);
     }
     union(&mut config.labels, &image.labels);
-    union(&mut config.volumes, &image.volumes);
+    // Images have paths like `data`, which a request may not have.
+    for (path, nothing) in image.volumes.iter().flatten() {
+        let path = format!("/{}", path.trim_prefix('/'));
+        config
+            .volumes
+            .get_or_insert_default()
+            .insert(path, *nothing);
+    }
     let key = |text: &String| text.split('=').next().map(str::to_owned);
     let mut keys: BTreeSet<_> = config.env.iter().flatten().map(key).collect();
     for variable in image.env.iter().flatten() {

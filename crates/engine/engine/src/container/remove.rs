@@ -64,6 +64,9 @@ impl Inner {
     }
 }
 
+/// Marks the containers that a running build needs, and that nobody wants once it has ended.
+pub const STEP_LABEL: &str = "org.pontoon.build-step";
+
 impl Engine {
     pub async fn remove(&self, id: &str, force: bool, volumes: bool) -> Result<()> {
         let container = self.inner.containers.find(id)?;
@@ -153,6 +156,7 @@ impl Engine {
             let labels = record.config.labels.clone().unwrap_or_default();
             let wanted = !record.state.running
                 && !container.awaits_restart()
+                && !labels.contains_key(STEP_LABEL)
                 && until.is_none_or(|limit| record.created.timestamp() < limit)
                 && filters.selects_labels(&labels);
             if !wanted {

@@ -138,7 +138,11 @@ fn apply_line(
             config.user.clone()
         }
         "WORKDIR" => {
-            let path = Path::new(&config.working_dir).join(words.whole(rest)?);
+            let written = words.whole(rest)?;
+            if written.is_empty() {
+                return Err(Error::invalid(format!("WORKDIR {rest} is empty")));
+            }
+            let path = Path::new(&config.working_dir).join(written);
             config.working_dir = absolute(&path).display().to_string();
             config.working_dir.clone()
         }

@@ -142,8 +142,13 @@ impl Source {
             target.pop();
         }
         make_folders(to, &target, chosen).doing(&what)?;
+        let modes = match destination.mode {
+            Some(mode) => pack::Modes::Fixed(mode),
+            None if owner.is_some() => pack::Modes::Unprivileged,
+            None => pack::Modes::Kept,
+        };
         piped(
-            |out| pack::write_with_mode(&top, Path::new(&name), destination.mode, out),
+            |out| pack::write_with_modes(&top, Path::new(&name), modes, out),
             |tar| unpack_at(tar, to, &target, owner).map_err(|error| unpack::failed(&what, &error)),
         )
     }
@@ -198,8 +203,9 @@ fn make_folders(root: &Root, path: &Path, owner: Option<(u32, u32)>) -> io::Resu
     );
     root.make_dirs(path)?;
     for folder in missing {
-        root.node(folder)?
-            .set_owner_and_mode(owner.unwrap_or((0, 0)), 0o755)?;
+        let node = root.node(folder)?;
+        let inherited_setgid = node.stat.st_mode & 0o2000;
+        node.set_owner_and_mode(owner.unwrap_or((0, 0)), 0o755 | inherited_setgid)?;
     }
     if !root.node(path)?.kind().is_dir() {
         return Err(io::ErrorKind::NotADirectory.into());

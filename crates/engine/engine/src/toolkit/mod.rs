@@ -26,6 +26,7 @@ pub use self::images::{ImageStore, NamedImage};
 pub use self::restrictions::Restrictions;
 pub use self::sandbox::Sandbox;
 pub use self::steps::{HeldImages, OpenImage, Step};
+pub use crate::container::remove::STEP_LABEL;
 pub use crate::error::{Doing, blocking};
 pub use crate::image_commands::transfer::progress;
 

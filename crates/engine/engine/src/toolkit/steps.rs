@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use engine_types::container::Config;
 use engine_types::{Error, Result, Time};
+use parking_lot::Mutex;
 use registry::Platform;
 use tokio::sync::OwnedRwLockReadGuard;
 
@@ -28,6 +29,8 @@ pub struct Step {
     pub author: String,
     /// The configuration after the step.
     pub config: Config,
+    /// Holds the new image from its first moment.
+    pub held: Arc<HeldImages>,
 }
 
 /// An image's files. What is written to them goes to a temporary folder.
@@ -40,32 +43,32 @@ pub struct OpenImage {
 /// The images that a running build needs. Only a forced removal by id deletes them.
 pub struct HeldImages {
     store: ImageStore,
-    ids: Vec<String>,
+    ids: Mutex<Vec<String>>,
 }
 
 impl HeldImages {
     pub fn new(store: &ImageStore) -> Self {
         Self {
             store: store.clone(),
-            ids: Vec::new(),
+            ids: Mutex::default(),
         }
     }
 
-    pub fn add(&mut self, id: &str) {
+    pub fn add(&self, id: &str) {
         self.store
             .images()
             .state
             .lock()
             .of_builds
             .push(id.to_owned());
-        self.ids.push(id.to_owned());
+        self.ids.lock().push(id.to_owned());
     }
 }
 
 impl Drop for HeldImages {
     fn drop(&mut self) {
         let held = &mut self.store.images().state.lock().of_builds;
-        for id in &self.ids {
+        for id in self.ids.get_mut() {
             if let Some(at) = held.iter().rposition(|other| other == id) {
                 held.swap_remove(at);
             }
@@ -271,6 +274,7 @@ impl ImageStore {
         let text = serde_json::to_string(&file).doing("describe the image")?;
         ImageFile::parse_new(&text)
             .map_err(|why| Error::invalid(format!("the image is too large: {why}")))?;
+        step.held.add(&registry::digest(text.as_bytes()));
         self.images().add_step(text, key).await
     }
 }
