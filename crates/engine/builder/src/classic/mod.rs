@@ -18,7 +18,7 @@ mod state;
 
 use std::sync::Arc;
 
-use engine::toolkit::files::TempFolder;
+use engine::toolkit::files::{TempFolder, discard};
 use engine::toolkit::syntax::EXPANSION_LIMIT;
 use engine::toolkit::{Doing, HeldImages, ImageStore, blocking, progress};
 use engine::{Chunks, Engine, Progress};
@@ -68,9 +68,11 @@ pub(crate) fn build(engine: &Engine, tar: Chunks, options: BuildOptions) -> Resu
             }
         };
         let last = built.await;
-        // The context may be large. The client sees the end when nothing of the build is left.
         blocking(move || {
-            drop(dir);
+            // If a task still has the folder, it removes that at its end.
+            if let Some(dir) = Arc::into_inner(dir) {
+                discard(dir);
+            }
             Ok(())
         })
         .await?;

@@ -92,11 +92,12 @@ impl Layers {
     }
 
     /// Adds the changes in the writable folder of an overlay mount. `None` if there are none.
-    pub fn add_changes(&self, upper: &Path) -> Result<Option<String>> {
-        if !has_entries(upper) {
+    /// `upper` is dropped before the sync, so a temporary folder need not reach the disk.
+    pub fn add_changes(&self, upper: impl AsRef<Path> + Send) -> Result<Option<String>> {
+        if !has_entries(upper.as_ref()) {
             return Ok(None);
         }
-        let layer = self.add_packed(|out| pack::write_layer(upper, out))?;
+        let layer = self.add_packed(move |out| pack::write_layer(upper.as_ref(), out))?;
         Ok((self.meta(&layer)?.tar_size > EMPTY_TAR).then_some(layer))
     }
 

@@ -10,6 +10,7 @@ use crate::archive::{compression, unpack};
 use crate::error::Doing;
 pub use crate::files::directory::{TempFolder, remove_dir, set_mode};
 pub use crate::files::root::{Root, absolute};
+use crate::files::trash;
 pub use crate::files::tree::{measure, size};
 
 /// Returns the free bytes of the file system that has `path`.
@@ -32,4 +33,10 @@ pub fn unpack_tar(tar: Chunks, root: &Root, name: &str) -> Result<()> {
     unpack::unpack(reader, root, options)
         .map_err(|error| Error::invalid(format!("failed to read {name}: {error}")))?;
     Ok(())
+}
+
+/// Removes a folder of the engine's temporary directory, in the background if the disk has ample space. This function blocks.
+pub fn discard(folder: TempFolder) {
+    let bytes = size(folder.path());
+    trash::delete(vec![folder.keep()], bytes);
 }

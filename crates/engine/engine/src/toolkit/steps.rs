@@ -36,7 +36,8 @@ pub struct Step {
 /// An image's files. What is written to them goes to a temporary folder.
 pub struct OpenImage {
     pub root: Arc<Root>,
-    folder: TempFolder,
+    upper: TempFolder,
+    _folder: TempFolder,
     _layers: OwnedRwLockReadGuard<()>,
 }
 
@@ -164,10 +165,15 @@ impl ImageStore {
         let open = self.open(step.parent.clone()).await?;
         let layers = self.images().layers.clone();
         let layer = blocking(move || {
-            let OpenImage { root, folder, .. } = open;
+            let OpenImage {
+                root,
+                upper,
+                _folder,
+                _layers,
+            } = open;
             change(&root)?;
             drop(root);
-            layers.add_changes(&folder.path().join("upper"))
+            layers.add_changes(upper)
         });
         self.store(&step, layer.await?).await
     }
@@ -204,22 +210,24 @@ impl ImageStore {
         let what = "mount the image";
         let folder = TempFolder::new(self.engine.temp_dir(), "build-").doing(what)?;
         blocking(move || {
-            let [upper, work, target, empty] =
-                ["upper", "work", "root", "empty"].map(|name| folder.path().join(name));
-            for path in [&upper, &work, &target, &empty] {
+            let upper = TempFolder::new(folder.path(), "upper-").doing(what)?;
+            let [work, target, empty] =
+                ["work", "root", "empty"].map(|name| folder.path().join(name));
+            for path in [&work, &target, &empty] {
                 std::fs::create_dir(path).doing(what)?;
             }
-            set_mode(&upper, 0o755)?;
+            set_mode(upper.path(), 0o755)?;
             if lower.is_empty() {
                 lower.push(empty);
             }
-            overlay::mount_volatile(&lower, &upper, &work, &target).doing(what)?;
+            overlay::mount_volatile(&lower, upper.path(), &work, &target).doing(what)?;
             let root = Root::open(&target);
             // The descriptor keeps the mount, which so ends with the daemon.
             overlay::unmount(&target).doing(what)?;
             Ok(OpenImage {
                 root: Arc::new(root.doing(what)?),
-                folder,
+                upper,
+                _folder: folder,
                 _layers: kept,
             })
         })
