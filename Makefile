@@ -233,6 +233,7 @@ bench:
 	cargo test --quiet --release -p swarm --lib -- --ignored --nocapture reconciler::speed::
 	cargo test --quiet --release -p engine --test engine -- --ignored --nocapture speed::
 	PONTOON_E2E_BINARY=$(CURDIR)/target/release/pontoon cargo test --quiet --workspace --test networks -- --ignored --nocapture kubernetes::speed
+	PONTOON_E2E_BINARY=$(CURDIR)/target/release/pontoon cargo test --quiet --workspace --test clients -- --ignored --nocapture live_map_state::speed
 	$(MAKE) scale
 
 # Of the simulations.

@@ -327,13 +327,16 @@ fn flows(page: &mut Page, metrics: &cnm::Metrics) {
             } else {
                 "server"
             };
-            let labels = [
+            let mut labels = vec![
                 ("from", &*pair.from),
                 ("network", &pair.network),
                 ("seen_by", seen_by),
                 ("to", &pair.to),
                 ("verdict", pair.verdict.as_str()),
             ];
+            if pair.is_probe {
+                labels.push(("probe", "true"));
+            }
             page.sample(&labels, count(totals));
         }
     }

@@ -49,6 +49,7 @@ impl WithoutEngine {
             .route("/networks/{name}", delete(remove))
             .route("/pontoon/explain", get(explain))
             .route("/pontoon/traffic", get(traffic))
+            .route("/pontoon/overview", get(async || ok(&())))
             .route("/pontoon/policies", get(policies))
             .route("/pontoon/admission", get(absence).post(admit))
             .route("/pontoon/leave", post(leave))
@@ -100,7 +101,10 @@ async fn explain(State(host): State<WithoutEngine>, params: Params) -> Reply {
 }
 
 async fn traffic(State(host): State<WithoutEngine>, params: Params) -> Reply {
-    ok(&host.mesh.traffic(params.number("seconds")?).await?)
+    ok(&host
+        .mesh
+        .traffic(crate::routes::pontoon::period(&params)?)
+        .await?)
 }
 
 async fn policies(State(host): State<WithoutEngine>) -> Reply {

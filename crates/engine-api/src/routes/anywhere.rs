@@ -148,6 +148,7 @@ pub(super) fn replace_paths(traffic: &mut Traffic, listings: &[PathListing]) {
             mtu: path.mtu.unwrap_or_default().into(),
             is_narrow: false,
             is_encrypted: true,
+            ..Path::default()
         });
         node.paths = paths.collect();
     }

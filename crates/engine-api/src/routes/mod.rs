@@ -13,7 +13,7 @@ mod leaving;
 pub mod networking;
 mod networks;
 mod plugins;
-mod pontoon;
+pub(crate) mod pontoon;
 mod secrets;
 mod services;
 mod stats;

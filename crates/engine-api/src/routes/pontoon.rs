@@ -1,7 +1,8 @@
 //! `/pontoon`: additions to Docker's API that need the engine or the swarm. `networking.rs`, `swarm_data.rs` and `leaving.rs` have the others.
 //!
 //! * `GET /pontoon/explain?from=CONTAINER&to=CONTAINER|NAME|ADDRESS&port=PORT&node=HOSTNAME`: diagnosis of the connectivity between them
-//! * `GET /pontoon/traffic?seconds=N`: flows, containers and paths between nodes; on a manager, of the whole swarm; with `mesh=1`, of a whole mesh
+//! * `GET /pontoon/traffic?seconds=N&limitCounts=1`: flows, containers and paths between nodes; on a manager, of the whole swarm; with `mesh=1`, of a whole mesh
+//! * `GET /pontoon/overview`: the state of the swarm's nodes and services, for the live map
 //! * `GET /pontoon/containers?all=1&filters=JSON`: the containers of all nodes
 //! * `POST /pontoon/question`: a manager asks for this node's part of flows, policies or a diagnosis
 //! * `POST /pontoon/fetch-image?id=ID&name=NAME@DIGEST`: a manager tells this node to fetch an image from it
@@ -26,7 +27,7 @@ use axum::Router;
 use axum::extract::{RawQuery, Request, State};
 use axum::http::header;
 use axum::response::IntoResponse as _;
-use engine_types::traffic::Traffic;
+use engine_types::traffic::{Period, Traffic};
 use engine_types::{Error, ErrorKind};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -46,6 +47,7 @@ pub fn routes() -> Router<Api> {
     Router::new()
         .route("/pontoon/explain", get(explain))
         .route("/pontoon/traffic", get(traffic))
+        .route("/pontoon/overview", get(overview))
         .route("/pontoon/policies", get(policies))
         .route("/pontoon/containers", get(containers))
         .route("/pontoon/question", post(question))
@@ -119,15 +121,26 @@ struct TrafficReport {
     anywhere: Vec<PathListing>,
 }
 
+pub(crate) fn period(params: &Params) -> Result<Period, Error> {
+    Ok(Period {
+        seconds: params.number("seconds")?,
+        limits_counts: params.flag("limitCounts"),
+    })
+}
+
+async fn overview(State(api): State<Api>) -> Reply {
+    ok(&api.backend.cluster.overview().await?)
+}
+
 async fn traffic(State(api): State<Api>, nodes: Nodes, params: Params) -> Reply {
-    let seconds = params.number("seconds")?;
+    let period = period(&params)?;
     if let Some(mesh) = &api.backend.mesh
         && params.flag("mesh")
         && mesh.is_member()
     {
-        return ok(&mesh.traffic(seconds).await?);
+        return ok(&mesh.traffic(period).await?);
     }
-    let traffic = api.backend.cluster.traffic(seconds);
+    let traffic = api.backend.cluster.traffic(period);
     let (traffic, anywhere) = tokio::join!(traffic, brief_paths(&api, &nodes));
     let mut traffic = traffic?;
     replace_paths(&mut traffic, &anywhere);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use engine_types::traffic::Period;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -25,9 +26,7 @@ pub enum Question {
     Settle,
     /// The sender leaves the mesh for good.
     Leave,
-    Traffic {
-        seconds: Option<u64>,
-    },
+    Traffic(Period),
     Policies,
     Explain {
         from: String,
@@ -78,7 +77,7 @@ async fn work(node: &Node, asker: HostId, question: Value) -> Result<Value> {
                      a host that was upgraded from 0.4.0 or earlier needs --manager-access=true"
                 )
             }
-            Question::Traffic { seconds } => json!(local.networks.traffic(seconds).await?),
+            Question::Traffic(period) => json!(local.networks.traffic(period).await?),
             Question::Policies => json!(containers()?.policy_inventory()),
             Question::Explain { from, to, port } => {
                 json!(containers()?.explain(&from, &to, port.as_deref()).await?)

@@ -3,7 +3,7 @@
 use anyhow::anyhow;
 use engine_types::policies::Policies;
 use engine_types::pontoon::Explanation;
-use engine_types::traffic::Traffic;
+use engine_types::traffic::{Period, Traffic};
 use engine_types::{Error, Result};
 use futures_util::future::join_all;
 use policy::Inventory;
@@ -57,11 +57,8 @@ impl Mesh {
         Ok((answers, silent))
     }
 
-    /// Returns the traffic of the last `seconds`.
-    pub async fn traffic(&self, seconds: Option<u64>) -> Result<Traffic> {
-        let (reports, silent) = self
-            .ask_all::<Traffic>(Question::Traffic { seconds })
-            .await?;
+    pub async fn traffic(&self, period: Period) -> Result<Traffic> {
+        let (reports, silent) = self.ask_all::<Traffic>(Question::Traffic(period)).await?;
         let mut traffic = flows::merge(reports);
         traffic.silent = silent.into_iter().map(|(name, _)| name).collect();
         for path in traffic.nodes.iter_mut().flat_map(|node| &mut node.paths) {

@@ -130,6 +130,10 @@ impl AppliedFilters {
         };
         let reason = match seen.fault {
             None => String::new(),
+            // After a partition, a node learns of the others' containers a moment after their packets arrive.
+            Some(Fault::NoRule) if seen.is_incoming && !peer.is_outside && !peer.is_workload() => {
+                flows::UNKNOWN_SENDER.into()
+            }
             Some(Fault::NoRule) if seen.is_incoming => {
                 format!("no rule in {} of {}", policy::FROM, own.name())
             }
@@ -139,7 +143,7 @@ impl AppliedFilters {
                 seen.peer
             ),
             Some(Fault::Malformed) => "malformed, or neither IP nor ARP".into(),
-            Some(Fault::NoConnection) => "part of no known connection".into(),
+            Some(Fault::NoConnection) => flows::NO_CONNECTION.into(),
             Some(Fault::TableFull) => flows::TABLE_FULL.into(),
         };
         // A stray packet's port may be a client's. Without a protocol and a port, such packets

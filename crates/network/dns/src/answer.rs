@@ -165,7 +165,7 @@ fn refusal(query: &Query<'_>, view: &View) -> Option<u8> {
         Permission::Refused => Some(rcode::REFUSED),
         Permission::NoSuchName => Some(rcode::NXDOMAIN),
     };
-    failures::note_forbidden(&view.sandbox, name, rcode.is_some());
+    failures::note_forbidden(&view.sandbox, query.bytes, name, rcode.is_some());
     rcode
 }
 

@@ -15,6 +15,9 @@ const RESERVED: usize = 16;
 /// How long after such a call lookups are kept.
 const WANTED_FOR: Duration = Duration::from_secs(5);
 
+/// The identifier of the queries of `pontoon network explain`.
+pub const PROBE_ID: u16 = 0x706f;
+
 static KEPT: Mutex<Kept> = Mutex::new(Kept {
     wanted_until: None,
     counts: BTreeMap::new(),
@@ -37,6 +40,9 @@ pub struct FailedLookup {
     pub sandbox: String,
     pub name: String,
     pub cause: Cause,
+    /// The query had [`PROBE_ID`].
+    #[serde(default)]
+    pub is_probe: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -102,19 +108,19 @@ pub(crate) fn note(sandbox: &str, reply: &[u8]) {
         Some(3) => Cause::NoSuchName,
         _ => return,
     };
-    keep(sandbox, cause, || wire::question_name(reply));
+    keep(sandbox, cause, reply, || wire::question_name(reply));
 }
 
-pub(crate) fn note_forbidden(sandbox: &str, name: &str, is_refused: bool) {
+pub(crate) fn note_forbidden(sandbox: &str, query: &[u8], name: &str, is_refused: bool) {
     let cause = if is_refused {
         Cause::Forbidden
     } else {
         Cause::Audited
     };
-    keep(sandbox, cause, || Some(name.to_owned()));
+    keep(sandbox, cause, query, || Some(name.to_owned()));
 }
 
-fn keep(sandbox: &str, cause: Cause, name: impl FnOnce() -> Option<String>) {
+fn keep(sandbox: &str, cause: Cause, message: &[u8], name: impl FnOnce() -> Option<String>) {
     let mut kept = KEPT.lock();
     let is_wanted = kept.is_wanted(Instant::now());
     let Some(name) = is_wanted.then(name).flatten() else {
@@ -124,6 +130,7 @@ fn keep(sandbox: &str, cause: Cause, name: impl FnOnce() -> Option<String>) {
         sandbox: sandbox.into(),
         name,
         cause,
+        is_probe: message.starts_with(&PROBE_ID.to_be_bytes()),
     };
     kept.add(lookup);
 }
@@ -141,6 +148,7 @@ mod tests {
                     sandbox: sandbox.into(),
                     name: name.to_string(),
                     cause: Cause::Forbidden,
+                    is_probe: false,
                 });
             }
         }
@@ -157,6 +165,7 @@ mod tests {
                 sandbox: "web".into(),
                 name: "db".into(),
                 cause: Cause::NoSuchName,
+                is_probe: false,
             };
             kept.counts.insert(lookup, 1);
             now += Duration::from_secs(pause);

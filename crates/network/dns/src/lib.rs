@@ -51,7 +51,7 @@ mod zone;
 
 pub use answer::{Outcome, TTL, Transport, answer};
 pub use cache::{Cache, Caches};
-pub use failures::{Cause, FailedLookup, Failures, take_failures};
+pub use failures::{Cause, FailedLookup, Failures, PROBE_ID, take_failures};
 pub use gate::{Gate, Permission};
 pub use resolver::Resolver;
 pub use stats::{Stats, stats};

@@ -5,14 +5,14 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
+use dns::PROBE_ID;
+
 /// Address and port of the resolver in each container, as in Docker.
 const RESOLVER: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 0, 0, 11), 53);
 const TIMEOUT: Duration = Duration::from_secs(2);
 const HEADER: usize = 12;
 const A: u16 = 1;
 const AAAA: u16 = 28;
-/// Identifier of our queries.
-const ID: u16 = 0x706f;
 
 /// Resolves a name from the calling thread's network namespace. Returns no addresses if the resolver knows none.
 pub(crate) fn resolve(name: &str) -> io::Result<BTreeSet<IpAddr>> {
@@ -30,7 +30,7 @@ pub(crate) fn resolve(name: &str) -> io::Result<BTreeSet<IpAddr>> {
 }
 
 fn query(name: &str, kind: u16) -> Vec<u8> {
-    let mut packet = ID.to_be_bytes().to_vec();
+    let mut packet = PROBE_ID.to_be_bytes().to_vec();
     // Recursion desired; one question.
     packet.extend([1, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
     for label in name.split('.').filter(|l| !l.is_empty()) {
@@ -47,7 +47,7 @@ fn query(name: &str, kind: u16) -> Vec<u8> {
 /// Returns the addresses in the A and AAAA records of an answer; `None` if it is not a valid answer to our query.
 pub(crate) fn addresses(packet: &[u8]) -> Option<Vec<IpAddr>> {
     let number = |at: usize| Some(u16::from_be_bytes(packet.get(at..at + 2)?.try_into().ok()?));
-    if number(0)? != ID {
+    if number(0)? != PROBE_ID {
         return None;
     }
     let (questions, answers) = (number(4)?, number(6)?);

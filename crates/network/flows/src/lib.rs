@@ -9,15 +9,18 @@
 #![forbid(unsafe_code)]
 
 mod eviction;
+mod history;
 mod merge;
 mod notes;
 mod recorder;
 mod remote_tasks;
+mod strays;
 mod suggest;
 mod totals;
 
 pub use merge::merge;
 pub use recorder::{LOOKUP, Pair, Recorder, TABLE_FULL};
+pub use strays::{NO_CONNECTION, UNKNOWN_SENDER};
 pub use suggest::{Kind, Label, Suggestion, observer, suggest};
 pub use totals::is_refused;
 
@@ -62,11 +65,11 @@ mod testing {
             totals: Totals {
                 connections: 1,
                 answered: 1,
-                refused: 0,
                 sent_bytes: 10,
                 received_bytes: 20,
                 first_seen: last_seen,
                 last_seen,
+                ..Totals::default()
             },
         }
     }

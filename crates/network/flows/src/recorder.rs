@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use engine_types::traffic::{Flow, FlowKey, Party, Side, Totals, Verdict};
+use engine_types::traffic::{Flow, FlowKey, Party, Period, Side, Totals, Verdict};
 
 use crate::eviction::evict;
+use crate::history::History;
+use crate::strays;
 use crate::totals::add;
 
 /// The protocol of a flow of failed lookups.
@@ -22,12 +24,13 @@ pub struct Pair {
     pub from: String,
     pub to: String,
     pub verdict: Verdict,
+    pub is_probe: bool,
     pub seen_by: Side,
 }
 
 #[derive(Debug, Default)]
 pub struct Recorder {
-    flows: BTreeMap<FlowKey, Totals>,
+    flows: BTreeMap<FlowKey, History>,
     pairs: BTreeMap<Pair, Totals>,
     pub lost_records: u64,
     pub lost_packets: u64,
@@ -44,11 +47,12 @@ impl Recorder {
             network: key.network.clone(),
             from: name(&key.from),
             to: name(&key.to),
-            verdict: key.verdict,
+            verdict: strays::verdict(&key),
+            is_probe: key.is_probe,
             seen_by: key.seen_by,
         };
         add(&mut self.pairs, pair, totals);
-        add(&mut self.flows, key, totals);
+        self.flows.entry(key).or_default().add(totals);
         self.make_room();
     }
 
@@ -60,28 +64,23 @@ impl Recorder {
             self.pairs.extend(pairs.into_iter().skip(MAX_PAIRS / 8));
         }
         if self.flows.len() > MAX_FLOWS {
-            let flows = std::mem::take(&mut self.flows).into_iter();
-            let mut flows = Vec::from_iter(flows.map(|(key, totals)| Flow { key, totals }));
+            let mut flows = self.report(Period::default(), 0);
             self.lost_records += evict(&mut flows, MAX_FLOWS - MAX_FLOWS / 8);
-            self.flows = flows
-                .into_iter()
-                .map(|flow| (flow.key, flow.totals))
-                .collect();
+            let kept = flows
+                .iter()
+                .filter_map(|flow| self.flows.remove_entry(&flow.key));
+            self.flows = kept.collect();
         }
     }
 
-    /// The flows that were seen at this time or later.
-    pub fn since(&self, time: u64) -> Vec<Flow> {
-        let recent = self
-            .flows
-            .iter()
-            .filter(|(_, totals)| totals.last_seen >= time);
-        recent
-            .map(|(key, totals)| Flow {
+    pub fn report(&self, period: Period, now: u64) -> Vec<Flow> {
+        let flows = self.flows.iter().filter_map(|(key, history)| {
+            Some(Flow {
+                totals: history.totals(key, period, now)?,
                 key: key.clone(),
-                totals: *totals,
             })
-            .collect()
+        });
+        flows.collect()
     }
 
     pub fn pairs(&self) -> &BTreeMap<Pair, Totals> {
@@ -95,6 +94,35 @@ mod tests {
     use crate::testing::flow;
 
     #[test]
+    fn probes_and_strays_are_counted_apart() {
+        let mut recorder = Recorder::default();
+        for (reason, is_probe) in [
+            ("no rule", false),
+            ("no rule", true),
+            (strays::NO_CONNECTION, false),
+            (strays::UNKNOWN_SENDER, false),
+        ] {
+            let mut flow = flow("app", "db", 80, 1);
+            flow.key.verdict = Verdict::Dropped;
+            flow.key.reason = reason.into();
+            flow.key.is_probe = is_probe;
+            recorder.add(flow);
+        }
+        let counts = recorder
+            .pairs()
+            .iter()
+            .map(|(pair, totals)| (pair.verdict.as_str(), pair.is_probe, totals.connections));
+        assert_eq!(
+            Vec::from_iter(counts),
+            [
+                ("dropped", false, 1),
+                ("dropped", true, 1),
+                ("stray", false, 2)
+            ]
+        );
+    }
+
+    #[test]
     fn a_flood_of_clients_is_bounded_and_counted_and_pushes_out_no_flow_between_services() {
         let mut recorder = Recorder::default();
         recorder.add(flow("app", "db", 5432, 1));
@@ -102,7 +130,7 @@ mod tests {
         for client in 0..30_000 {
             recorder.add(flow(&format!("198.18.{client}"), "web", 80, 3 + client));
         }
-        let flows = recorder.since(0);
+        let flows = recorder.report(Period::default(), 30_002);
         assert!(flows.len() <= MAX_FLOWS);
         assert_eq!(flows.len() as u64 + recorder.lost_records, 30_001);
         let kept = flows
@@ -119,7 +147,11 @@ mod tests {
             ),
             (2, 40, 1, 2)
         );
-        assert_eq!(recorder.since(30_002).len(), 1);
+        let latest = Period {
+            seconds: Some(0),
+            limits_counts: false,
+        };
+        assert_eq!(recorder.report(latest, 30_002).len(), 1);
         let pairs = recorder
             .pairs()
             .iter()

@@ -195,7 +195,8 @@ fn failure(Flow { key, totals }: &Flow) -> Option<Note> {
     if key.protocol == LOOKUP {
         return Some(Note::OnlyLookedUp);
     }
-    if key.verdict > Verdict::Audited {
+    // Audit mode lets strays pass.
+    if key.verdict > Verdict::Audited && (key.verdict != Verdict::Stray || totals.answered == 0) {
         return Some(Note::Dropped);
     }
     if totals.answered > 0 {

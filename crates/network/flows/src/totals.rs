@@ -8,22 +8,25 @@ use engine_types::traffic::{FlowKey, Totals};
 const STREAM_SECONDS: u64 = 10;
 
 pub(crate) fn add<K: Ord>(all: &mut BTreeMap<K, Totals>, key: K, more: Totals) {
-    let sum = all.entry(key).or_insert(Totals {
-        first_seen: more.first_seen,
-        ..Totals::default()
-    });
-    *sum = Totals {
-        connections: sum.connections.saturating_add(more.connections),
-        answered: sum.answered.saturating_add(more.answered),
-        refused: sum.refused.saturating_add(more.refused),
-        sent_bytes: sum.sent_bytes.saturating_add(more.sent_bytes),
-        received_bytes: sum.received_bytes.saturating_add(more.received_bytes),
-        first_seen: sum.first_seen.min(more.first_seen),
-        last_seen: sum.last_seen.max(more.last_seen),
-    };
+    all.entry(key)
+        .and_modify(|own| *own = sum(*own, more))
+        .or_insert(more);
 }
 
-/// Whether the server has refused a flow as a whole. The live map's `verdictOf` does the same.
+pub(crate) fn sum(a: Totals, b: Totals) -> Totals {
+    let latest = if a.last_seen > b.last_seen { a } else { b };
+    Totals {
+        connections: a.connections.saturating_add(b.connections),
+        answered: a.answered.saturating_add(b.answered),
+        refused: a.refused.saturating_add(b.refused),
+        sent_bytes: a.sent_bytes.saturating_add(b.sent_bytes),
+        received_bytes: a.received_bytes.saturating_add(b.received_bytes),
+        first_seen: a.first_seen.min(b.first_seen),
+        ..latest
+    }
+}
+
+/// Whether the server has refused a flow as a whole.
 ///
 /// A UDP server need not answer, and may have bound its port after the first datagram. Only the
 /// first refusal of each socket is counted, so it says nothing about the rest of a stream.

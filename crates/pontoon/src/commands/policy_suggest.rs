@@ -44,7 +44,7 @@ pub fn command() -> Command {
 pub fn run(matches: &ArgMatches) -> Result<()> {
     let stack = matches.get_one::<String>("stack");
     let version = version_line(matches.get_one("compose-file"), stack)?;
-    let traffic = fetch(matches, None)?;
+    let traffic = fetch(matches, Default::default())?;
     let mut suggestions = flows::suggest(&traffic);
     if let Some(stack) = stack {
         suggestions.retain(|suggestion| suggestion.stack == *stack);

@@ -20,6 +20,7 @@ const names = async (page) => (await page.locator(".vertex .name").allTextConten
 
 /** Opens the map, with this report in place of the daemon's. @param {Page} page @param {object} json */
 async function open(page, json) {
+  await page.route("**/overview?*", (route) => route.fulfill({ contentType: "application/json", body: "null" }));
   await page.route("**/traffic?*", (route) => route.fulfill({ json }));
   await page.goto(url);
   await page.locator("#summary b").first().waitFor();
@@ -28,7 +29,7 @@ async function open(page, json) {
 /** @param {Page} page */
 async function showsTheShop(page) {
   await page.goto(url);
-  await shows(page, "#panel", /ms · MTU 1500 · encrypted/);
+  await shows(page, "#panel", /ms · MTU 1500 · not encrypted on .*front/);
   await page.getByText("no ping reply yet").first().waitFor({ state: "detached" });
   await shows(page, "#panel", "shop_web → shop_db");
   assert.equal(await service(page, "shop_db").locator(".name").textContent(), "db");
@@ -113,7 +114,7 @@ async function staysReadableAtAnySize(page) {
 
 /** @param {Page} page */
 async function showsThePathsOfTheTunnel(page) {
-  const path = { RoundTripMicroseconds: 31_000, MTU: 1280, IsEncrypted: true };
+  const path = { RoundTripMicroseconds: 31_000, MTU: 1280, IsEncrypted: true, PlainNetworks: [] };
   const Nodes = [{ Name: "h2", Address: "240.67.0.2", Paths: [{ ...path, Address: "240.67.0.3" }] }];
   const relayed = { Name: "h3", Address: "240.67.0.3", Kind: "tcp", Relay: "h1", Reason: MARKUP };
   const Anywhere = [{ Address: "240.67.0.2", Paths: [relayed] }];

@@ -56,3 +56,20 @@ fn live_map_shows_a_stack() {
     drop((ui, _visitor));
     lab.assert_clean();
 }
+
+#[lab::test(quick)]
+fn the_picture_follows_from_state_and_flows() {
+    let tables = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/clients/live_map_tables.js"
+    );
+    let ran = std::process::Command::new("node")
+        .args(["--test", tables])
+        .output()
+        .unwrap();
+    assert!(
+        ran.status.success(),
+        "{}",
+        String::from_utf8_lossy(&ran.stdout)
+    );
+}

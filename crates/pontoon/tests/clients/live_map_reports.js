@@ -20,6 +20,7 @@ function report(services, extra = 0) {
   const flow = (From, To, Port, Verdict = "allowed", Refused = 0) => ({
     Network: `${To.Stack || From.Stack}_default`, From, To, Protocol: "tcp", Port, Verdict, Reason: Verdict === "allowed" ? "" : MARKUP,
     Connections: 1, Answered: 1 - Refused, Refused, SentBytes: 10 ** (2 + (Port % 7)), ReceivedBytes: 0, LastSeen: 0,
+    IdleSeconds: 0, Reply: Refused ? "refused" : "answered",
   });
   const Flows = parties.map((party, n) => {
     const own = n % 10;

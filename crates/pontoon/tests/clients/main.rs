@@ -12,6 +12,7 @@ mod common;
 mod buildx;
 mod cli;
 mod live_map;
+mod live_map_state;
 
 use std::path::{Path, PathBuf};
 

@@ -29,6 +29,7 @@ pub mod image;
 pub mod leaving;
 pub mod limits;
 pub mod network;
+pub mod overview;
 pub mod own_labels;
 pub mod plugin;
 pub mod policies;

@@ -1,10 +1,24 @@
 //! `GET /pontoon/traffic`: who talks to whom, on this host or in its whole swarm.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
+
+/// The flows that a report is about.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Period {
+    /// Those with packets in the last so many seconds, or all.
+    pub seconds: Option<u64>,
+    /// They count only that time, instead of the whole recording.
+    pub limits_counts: bool,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Traffic {
+    /// Of the report, in seconds since 1970.
+    pub time: u64,
     pub nodes: Vec<Node>,
     pub endpoints: Vec<Endpoint>,
     /// The oldest first.
@@ -42,8 +56,10 @@ pub struct Path {
     pub mtu: u32,
     /// Longer packets would be sent if the path carried them.
     pub is_narrow: bool,
-    /// Whether any network between the two is encrypted.
+    /// Whether all networks between the two are encrypted.
     pub is_encrypted: bool,
+    /// Otherwise, the names of those that are not.
+    pub plain_networks: BTreeSet<String>,
 }
 
 /// A running container.
@@ -141,11 +157,13 @@ pub enum Verdict {
     Dropped,
     /// A name was not found.
     Failed,
+    /// They belong to no known connection or sender, so no rule has decided about them.
+    Stray,
 }
 
 impl Verdict {
     pub fn as_str(self) -> &'static str {
-        ["allowed", "audited", "dropped", "failed"][self as usize]
+        ["allowed", "audited", "dropped", "failed", "stray"][self as usize]
     }
 }
 
@@ -172,4 +190,20 @@ pub struct Totals {
     /// Seconds since 1970.
     pub first_seen: u64,
     pub last_seen: u64,
+    /// Since the last packet, by the clock of the node that has seen it.
+    pub idle_seconds: u64,
+    pub reply: Reply,
+}
+
+/// How the server has reacted to the latest attempts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Reply {
+    /// None is due, or it is too early to say.
+    #[default]
+    Unknown,
+    Answered,
+    Refused,
+    #[serde(rename = "no answer")]
+    NoAnswer,
 }

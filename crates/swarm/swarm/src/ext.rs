@@ -53,6 +53,22 @@ pub fn holds_network(task: &pb::Task, id: &str) -> bool {
     is_on_it && task.should_run() && !task.ended()
 }
 
+/// The names of the networks that a service's tasks join. Without any, they are on the default bridge.
+pub fn service_networks(state: &raft_store::State, service: &pb::Service) -> Vec<String> {
+    let named = service.networks().iter();
+    let mut networks = Vec::from_iter(named.filter_map(|one| state.networks.get(&one.target)));
+    if service.needs_ingress() {
+        networks.extend(state.networks.values().find(|network| network.is_ingress()));
+    }
+    if networks.is_empty() {
+        return vec!["bridge".into()];
+    }
+    networks
+        .iter()
+        .map(|network| network.name().into())
+        .collect()
+}
+
 impl TaskExt for pb::Task {
     fn observed(&self) -> pb::TaskState {
         self.status

@@ -59,8 +59,9 @@ mod tls;
 pub mod versions;
 
 pub use allocator::host_networks;
-pub use ext::{REQUESTED_DRIVER_LABEL, holds_network, task_name};
+pub use ext::{REQUESTED_DRIVER_LABEL, holds_network, service_networks, task_name};
 pub use orchestrator::{
-    Outcome, Run, Survey, assess_leaving, is_up_to_date, last_run, outcome, written_folders,
+    Outcome, Run, Survey, assess_leaving, conditions, is_up_to_date, last_run, outcome,
+    written_folders,
 };
 pub use scheduler::standalone;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine_types::traffic::{Endpoint, Node, Path, Traffic, Unrecorded};
+use engine_types::traffic::{Endpoint, Node, Path, Period, Traffic, Unrecorded};
 use engine_types::{Error, Result};
 use path_probe::Tunnels as _;
 use peers::Protection;
@@ -28,8 +28,8 @@ const NAMES_TIMEOUT: Duration = Duration::from_secs(2);
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Controller {
-    /// Returns the flows of the last `seconds`, or all that are remembered. From now on, all flows are recorded for a while.
-    pub async fn traffic(&self, seconds: Option<u64>) -> Result<Traffic> {
+    /// Returns the flows of a period. From now on, all flows are recorded for a while.
+    pub async fn traffic(&self, period: Period) -> Result<Traffic> {
         let context = &self.0;
         // The filters have to be completed even if the caller gives up.
         let owned = context.clone();
@@ -55,9 +55,10 @@ impl Controller {
         drop(state);
         let recorder = &context.policies.watching().recorder;
         Ok(Traffic {
+            time: now(),
             nodes: vec![node],
             endpoints,
-            flows: recorder.since(seconds.map_or(0, |seconds| now().saturating_sub(seconds))),
+            flows: recorder.report(period, now()),
             lost_records: recorder.lost_records,
             lost_packets: recorder.lost_packets,
             ..Traffic::default()
@@ -88,18 +89,23 @@ impl Controller {
                 .path_mtus
                 .get(&node)
                 .map_or(full, |mtu| full.min(*mtu));
-            let is_encrypted = |network| {
-                state
-                    .tunnel_driver(network)
-                    .is_some_and(|driver| driver.encrypting_devices(network).is_some())
+            let is_encrypted = |network: &&crate::model::Network| {
+                state.host.vtep_ns.is_some()
+                    || state
+                        .tunnel_driver(network)
+                        .is_some_and(|driver| driver.encrypting_devices(network).is_some())
             };
+            let (encrypted, plain): (Vec<_>, Vec<_>) = state
+                .networks_to(node)
+                .filter(|network| state.is_in_use(&network.id))
+                .partition(is_encrypted);
             Path {
                 address: node.to_string(),
                 round_trip_microseconds: round_trips.get(&node).map(|time| time.as_micros() as u64),
                 mtu,
                 is_narrow: mtu < full,
-                is_encrypted: state.host.vtep_ns.is_some()
-                    || state.networks_to(node).any(is_encrypted),
+                is_encrypted: plain.is_empty() && !encrypted.is_empty(),
+                plain_networks: plain.iter().map(|network| network.name.clone()).collect(),
             }
         });
         paths.collect()

@@ -137,6 +137,7 @@ fn failed_lookup(state: &State, lookup: &FailedLookup, count: u64) -> Flow {
         protocol: flows::LOOKUP.into(),
         verdict,
         reason,
+        is_probe: lookup.is_probe,
         ..FlowKey::default()
     };
     Flow {

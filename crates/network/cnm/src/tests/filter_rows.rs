@@ -266,7 +266,7 @@ async fn flows_on_a_large_network_cost_what_changes() {
     };
     let batches = || world.kernel.batches.swap(0, Ordering::SeqCst);
     batches();
-    c.traffic(None).await.unwrap();
+    c.traffic(Default::default()).await.unwrap();
     assert!(batches() >= 3, "the members come in slices");
     assert_eq!(world.kernel.rows("guard/member/").len(), 2 * 1201);
     assert!(!is_announced());

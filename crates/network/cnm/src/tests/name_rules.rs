@@ -96,7 +96,7 @@ async fn the_host_asks_only_outside_servers_that_the_policy_would_block() {
 async fn hanging_resolvers_block_no_filter_and_cost_no_flow_its_name() {
     let (world, resolvers, id) = world().await;
     let context = &world.controller.0;
-    world.controller.traffic(None).await.unwrap();
+    world.controller.traffic(Default::default()).await.unwrap();
     let hanging = resolvers.0.lock().await;
     let flow = netstate::SeenFlow {
         endpoint: context.state().resolvers[&id].endpoints[0],
@@ -118,10 +118,15 @@ async fn hanging_resolvers_block_no_filter_and_cost_no_flow_its_name() {
     tokio::time::sleep(Duration::from_secs(2)).await;
     let locking = tokio::time::timeout(Duration::from_secs(1), context.policies.lock_filters());
     assert!(locking.await.is_ok());
-    world.controller.traffic(None).await.unwrap();
+    world.controller.traffic(Default::default()).await.unwrap();
     tokio::time::sleep(Duration::from_secs(15)).await;
     drop(hanging);
-    let flows = world.controller.traffic(None).await.unwrap().flows;
+    let flows = world
+        .controller
+        .traffic(Default::default())
+        .await
+        .unwrap()
+        .flows;
     assert_eq!(flows.len(), 1);
     assert_eq!(flows[0].key.to.domain, "api.test");
     assert_eq!(flows[0].totals.connections, 1);

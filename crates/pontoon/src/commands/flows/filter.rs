@@ -50,7 +50,7 @@ pub fn args() -> [Arg; 6] {
         Arg::new("dropped")
             .long("dropped")
             .action(ArgAction::SetTrue)
-            .help("Only what was dropped, what audit mode would drop, and failed lookups"),
+            .help("Only what was dropped, what audit mode would drop, strays, and failed lookups"),
     ]
 }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use encodings::printable;
-use engine_types::traffic::{Flow, FlowKey, Party, Totals, Traffic, Verdict};
+use engine_types::traffic::{Flow, FlowKey, Party, Period, Reply, Totals, Traffic, Verdict};
 use jiff::{SignedDuration, Timestamp};
 
 use self::filter::{is_wanted, look_up_ids, short_name};
@@ -45,7 +45,7 @@ pub fn command() -> Command {
         .long("since")
         .value_name("TIME")
         .value_parser(seconds_ago)
-        .help("Only flows that were active since then, like 10m or 2026-01-02T13:00:00Z");
+        .help("Only what has passed since then, like 10m or 2026-01-02T13:00:00Z");
     Command::new("flows")
         .about("List who talks to whom, and what policies have dropped")
         .long_about(
@@ -74,9 +74,11 @@ fn seconds_ago(text: &str) -> Result<u64, &'static str> {
     u64::try_from(age.as_secs()).map_err(|_| "that time is in the future")
 }
 
-/// Asks for the flows of the last `seconds`, or for all.
-pub fn fetch(matches: &ArgMatches, seconds: Option<u64>) -> Result<Traffic> {
-    let query = seconds.map_or_default(|seconds| format!("seconds={seconds}&"));
+pub fn fetch(matches: &ArgMatches, period: Period) -> Result<Traffic> {
+    let seconds = period
+        .seconds
+        .map_or_default(|seconds| format!("seconds={seconds}&"));
+    let query = format!("{seconds}limitCounts={}&", period.limits_counts);
     let body = request(
         matches,
         "GET",
@@ -128,12 +130,15 @@ pub fn run(matches: &ArgMatches) -> Result<()> {
 }
 
 fn list(matches: &ArgMatches) -> Result<()> {
-    let seconds = matches.get_one::<u64>("since").copied();
+    let period = Period {
+        seconds: matches.get_one("since").copied(),
+        limits_counts: true,
+    };
     if matches.get_flag("follow") {
-        return follow(matches, seconds);
+        return follow(matches, period);
     }
     let names = look_up_ids(matches);
-    let mut traffic = fetch(matches, seconds)?;
+    let mut traffic = fetch(matches, period)?;
     report(&mut Vec::new(), gaps(&traffic));
     if recording_seconds(&traffic) == 0 && traffic.flows.is_empty() {
         eprintln!("Recording has just begun: run this again in a moment, or use --follow");
@@ -144,11 +149,11 @@ fn list(matches: &ArgMatches) -> Result<()> {
     print(matches, &traffic.flows, true, [0; 9])
 }
 
-/// Prints the flows of the last `history` seconds, and then what each second adds.
-fn follow(matches: &ArgMatches, history: Option<u64>) -> Result<()> {
+/// Prints the flows of `history`, if that has a length, and then what each second adds.
+fn follow(matches: &ArgMatches, history: Period) -> Result<()> {
     let names = look_up_ids(matches);
-    let fetch = |seconds| -> Result<Traffic> {
-        let mut traffic = fetch(matches, seconds)?;
+    let fetch = |period| -> Result<Traffic> {
+        let mut traffic = fetch(matches, period)?;
         traffic
             .flows
             .retain(|flow| is_wanted(matches, &names, &flow.key));
@@ -157,21 +162,24 @@ fn follow(matches: &ArgMatches, history: Option<u64>) -> Result<()> {
     let mut asked = Instant::now();
     let Traffic {
         flows, mut silent, ..
-    } = fetch(None)?;
-    let recent = match history {
+    } = fetch(Period::default())?;
+    let recent = match history.seconds {
         Some(_) => fetch(history)?.flows,
         None => Vec::new(),
     };
     print(matches, &recent, true, FOLLOW_WIDTHS)?;
-    let flows = flows.into_iter().chain(recent);
-    let mut known = BTreeMap::from_iter(flows.map(|flow| (flow.key, flow.totals)));
+    let mut known = BTreeMap::from_iter(flows.into_iter().map(|flow| (flow.key, flow.totals)));
     let mut reported = Vec::new();
     let mut catches_up = false;
     loop {
         std::thread::sleep(POLL);
         let now = Instant::now();
         let seconds = asked.elapsed().as_secs() + 2;
-        let traffic = match fetch((!catches_up).then_some(seconds)) {
+        let period = Period {
+            seconds: (!catches_up).then_some(seconds),
+            limits_counts: false,
+        };
+        let traffic = match fetch(period) {
             Ok(traffic) => traffic,
             // A log has to outlast restarts of the daemon.
             Err(error) if matches.contains_id("output") => {
@@ -187,7 +195,7 @@ fn follow(matches: &ArgMatches, history: Option<u64>) -> Result<()> {
         silent = traffic.silent;
         // Forget only the flows that the nodes have forgotten. Any other would be counted twice.
         if known.len() > MAX_FOLLOWED
-            && let Ok(all) = fetch(None)
+            && let Ok(all) = fetch(Period::default())
         {
             let kept = all
                 .flows
@@ -287,6 +295,9 @@ fn verdict(key: &FlowKey, totals: &Totals) -> String {
     }
     let has_passed = key.verdict <= Verdict::Audited && key.port != 0 && totals.connections > 0;
     match (totals.answered, totals.refused) {
+        _ if key.verdict <= Verdict::Audited && totals.reply == Reply::NoAnswer => {
+            text += ", no answer"
+        }
         // A connection that is older than its record adds only bytes to it.
         (0, 0) if has_passed && totals.received_bytes == 0 => text += ", no answer",
         (_, 0) => {}

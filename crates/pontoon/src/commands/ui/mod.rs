@@ -1,6 +1,6 @@
 //! `pontoon ui`: serves the live map on loopback. The page is in `page/`, and is served as it is written.
 //!
-//! The process passes three of the daemon's routes on, which change nothing. Every path begins with a random token: other users of the
+//! The process passes four of the daemon's routes on, which change nothing. Every path begins with a random token: other users of the
 //! host do not know it. Other web sites that resolve their name to 127.0.0.1 fail at the check of `Host`.
 
 use std::net::Ipv4Addr;
@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 /// Path, type and content.
-const FILES: [(&str, &str, &str); 14] = [
+const FILES: [(&str, &str, &str); 19] = [
     (
         "",
         "text/html; charset=utf-8",
@@ -43,14 +43,23 @@ const FILES: [(&str, &str, &str); 14] = [
     ("camera.js", SCRIPT, include_str!("page/camera.js")),
     ("dagre.min.js", SCRIPT, include_str!("page/dagre.min.js")),
     ("dom.js", SCRIPT, include_str!("page/dom.js")),
+    (
+        "explanation.js",
+        SCRIPT,
+        include_str!("page/explanation.js"),
+    ),
     ("fold.js", SCRIPT, include_str!("page/fold.js")),
     ("graph.js", SCRIPT, include_str!("page/graph.js")),
     ("labels.js", SCRIPT, include_str!("page/labels.js")),
     ("layers.js", SCRIPT, include_str!("page/layers.js")),
     ("layout.js", SCRIPT, include_str!("page/layout.js")),
+    ("lists.js", SCRIPT, include_str!("page/lists.js")),
     ("main.js", SCRIPT, include_str!("page/main.js")),
     ("map.js", SCRIPT, include_str!("page/map.js")),
+    ("members.js", SCRIPT, include_str!("page/members.js")),
+    ("outcomes.js", SCRIPT, include_str!("page/outcomes.js")),
     ("panel.js", SCRIPT, include_str!("page/panel.js")),
+    ("ring.js", SCRIPT, include_str!("page/ring.js")),
     ("view.js", SCRIPT, include_str!("page/view.js")),
 ];
 
@@ -148,7 +157,7 @@ async fn answer(State(site): State<Arc<Site>>, uri: Uri, headers: HeaderMap) -> 
     if let Some((_, kind, content)) = FILES.iter().find(|(name, ..)| *name == path) {
         return (HEADERS, [(header::CONTENT_TYPE, *kind)], *content).into_response();
     }
-    if !matches!(path, "traffic" | "policies" | "explain") {
+    if !matches!(path, "overview" | "traffic" | "policies" | "explain") {
         return (StatusCode::NOT_FOUND, HEADERS, "Not found.\n").into_response();
     }
     let route = format!("/pontoon/{path}?mesh=1&{}", uri.query().unwrap_or_default());

@@ -80,7 +80,7 @@ fn name(node: &pb::Node) -> String {
     name.into()
 }
 
-fn is_down(node: &pb::Node) -> bool {
+pub(super) fn is_down(node: &pb::Node) -> bool {
     let state = node.status.as_ref().map(pb::NodeStatus::state);
     state == Some(pb::node_status::State::Down)
 }

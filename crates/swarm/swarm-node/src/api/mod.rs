@@ -17,6 +17,7 @@ mod lookup;
 mod moves;
 mod node_data;
 mod nodes;
+mod overview;
 mod paths;
 mod policies;
 mod questions;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use engine_types::pontoon::Explanation;
-use engine_types::traffic::Traffic;
+use engine_types::traffic::{Period, Traffic};
 use engine_types::{Error, Result};
 use swarm_wire::pb;
 
+use super::engines::is_down;
 use crate::node::Cluster;
 use crate::tasks::Question;
 
@@ -17,9 +18,9 @@ const TRAFFIC_TIMEOUT: Duration = Duration::from_secs(15);
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Cluster {
-    /// The traffic of the last `seconds`: on a manager that of the whole swarm, elsewhere this host's.
-    pub async fn traffic(&self, seconds: Option<u64>) -> Result<Traffic> {
-        let own = self.node.networks.traffic(seconds).await?;
+    /// The traffic of a period: on a manager that of the whole swarm, elsewhere this host's.
+    pub async fn traffic(&self, period: Period) -> Result<Traffic> {
+        let own = self.node.networks.traffic(period).await?;
         let (Ok(_), Some(member)) = (self.manager(), self.node.member()) else {
             return Ok(Traffic {
                 is_from_worker: self.node.member().is_some(),
@@ -28,12 +29,12 @@ impl Cluster {
         };
         let mut silent = self.node_names().await?;
         silent.remove(&member.identity.node_id);
+        // The connection of a node that is down may linger, and would hold up each report.
+        let view = self.manager()?.view();
+        let mut asked = Vec::from_iter(silent.keys().cloned());
+        asked.retain(|id| view.nodes.get(id).is_some_and(|node| !is_down(node)));
         let answers = self
-            .ask::<Traffic>(
-                silent.keys().cloned().collect(),
-                &Question::Traffic { seconds },
-                TRAFFIC_TIMEOUT,
-            )
+            .ask::<Traffic>(asked, &Question::Traffic(period), TRAFFIC_TIMEOUT)
             .await?;
         let mut reports = vec![own];
         for (node, answer) in answers {

@@ -1,6 +1,7 @@
 //! What a manager can ask this node.
 
 use engine_types::Result;
+use engine_types::traffic::Period;
 use serde::{Deserialize, Serialize};
 use swarm::homes::{Finding, Place};
 
@@ -10,9 +11,7 @@ use crate::data::{self, Claim, ImageVolume};
 
 #[derive(Serialize, Deserialize)]
 pub enum Question {
-    Traffic {
-        seconds: Option<u64>,
-    },
+    Traffic(Period),
     Policies,
     /// Whether each of these local volumes has data, if it exists. Without names, it is about all that are not anonymous.
     Volumes {
@@ -102,7 +101,7 @@ pub async fn answer(context: &NodeContext, question: &str) -> Vec<u8> {
     }
     match serde_json::from_str(question) {
         Ok(Question::Readiness) => json(Ok(readiness(context).await)),
-        Ok(Question::Traffic { seconds }) => json(context.networks.traffic(seconds).await),
+        Ok(Question::Traffic(period)) => json(context.networks.traffic(period).await),
         Ok(Question::Explain { from, to, port }) => {
             json(context.engine.explain(&from, &to, port.as_deref()).await)
         }

@@ -47,6 +47,19 @@ pub(crate) struct Atlas<'a> {
     moving: Option<Move>,
 }
 
+/// The name of the node to which a task's data is being moved, in any phase.
+pub fn moving_to(state: &State, task: &pb::Task) -> Option<String> {
+    let moving = Move::of(state).filter(|own| own.phase != Phase::Cancelled)?;
+    let atlas = Atlas {
+        moving: Some(moving),
+        ..Atlas::new(state)
+    };
+    match atlas.home(task) {
+        Home::Moving(node) => Some(record::node_name(state, &node).to_owned()),
+        _ => None,
+    }
+}
+
 impl<'a> Atlas<'a> {
     pub fn new(state: &'a State) -> Self {
         Self {

@@ -31,7 +31,7 @@ mod upkeep;
 mod writers;
 
 pub(crate) use self::choice::{Atlas, Home, slots_with_data};
-pub use self::choice::{is_waiting, used_copies, used_folders};
+pub use self::choice::{is_waiting, moving_to, used_copies, used_folders};
 pub(crate) use self::claims::{note_reports, place, remember, settle_new_copies};
 pub use self::image_volumes::{IMAGE_VOLUMES, node_of_slot, slot_key};
 pub use self::listing::{Holding, needed_volumes, volumes};

@@ -13,6 +13,7 @@
 //! on a service stops between two slots, and begins anew in a later pass.
 
 mod blocked_update;
+mod conditions;
 mod constraint_enforcer;
 mod global;
 mod handover;
@@ -40,6 +41,7 @@ use raft_store::{Change, Error, Object, State};
 use swarm_wire::pb;
 use swarm_wire::pb::service_spec::Mode;
 
+pub use self::conditions::conditions;
 pub use self::leaving::{Survey, assess_leaving, written_folders};
 use self::memory::Memory;
 pub use self::outcome::{Outcome, outcome};

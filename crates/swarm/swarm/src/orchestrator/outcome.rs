@@ -61,7 +61,7 @@ pub fn outcome(
 }
 
 /// Only a job's task is meant to end by itself.
-fn has_failed(service: &pb::Service, task: &pb::Task) -> bool {
+pub(super) fn has_failed(service: &pb::Service, task: &pb::Task) -> bool {
     match task.observed() {
         pb::TaskState::Failed | pb::TaskState::Rejected => true,
         pb::TaskState::Complete => service.job_status.is_none(),
@@ -108,7 +108,7 @@ fn of_tasks(state: &State, service: &Arc<pb::Service>, sent: SystemTime) -> Outc
     outcome
 }
 
-fn is_new(state: &State, service: &pb::Service, task: &pb::Task) -> bool {
+pub(super) fn is_new(state: &State, service: &pb::Service, task: &pb::Task) -> bool {
     let is_present = match service.job_status {
         Some(job) => task.job_iteration == job.job_iteration,
         None => !is_dirty(state, service, task),

@@ -1,6 +1,6 @@
 // Reduces a graph to a size that can be read, and laid out in a moment.
 
-import { addFlow, addVertex, newVertex, outsideVertex, servicesOf, titleOf } from "./graph.js";
+import { addFlow, addVertex, emptyGraph, newVertex, outsideVertex, servicesOf, titleOf, troubleOf } from "./graph.js";
 
 /** With more services, each group becomes one vertex, unless the user has picked it. */
 const MAX_SERVICES = 50;
@@ -16,8 +16,7 @@ export function fold(graph, view) {
   const picked = view.stack ? `stack ${view.stack}` : `network ${view.network}`;
   const isLarge = services.length > MAX_SERVICES && groups.size > 1;
   const outside = Map.groupBy([...graph.vertices.values()].filter((vertex) => vertex.kind === "outside"), (vertex) => vertex.group);
-  /** @type {Graph} */
-  const folded = { vertices: new Map(), edges: new Map() };
+  const folded = emptyGraph();
 
   /** Adds the vertex that is drawn for this one. @param {Vertex} vertex @param {"from" | "to"} side */
   const add = (vertex, side) => {
@@ -49,7 +48,8 @@ export function truncate(graph) {
   const all = [...graph.edges.values()].sort((a, b) => Number(a.verdict === "allowed") - Number(b.verdict === "allowed"));
   const edges = all.slice(0, MAX_EDGES);
   const kept = new Set(edges.flatMap(({ source, target }) => [source, target]));
-  for (const vertex of graph.vertices.values()) {
+  const vertices = [...graph.vertices.values()];
+  for (const vertex of [...vertices.filter(troubleOf), ...vertices]) {
     if (kept.size < MAX_VERTICES && vertex.kind !== "outside") kept.add(vertex);
   }
   return {

@@ -1,10 +1,20 @@
-// Turns the daemon's report into vertices and edges, and filters them.
+// Decides what is drawn. The swarm's state and the running containers give the vertices, and the flows are laid over them.
+
+import { outcomeOf, outdated } from "./outcomes.js";
 
 export const byName = new Intl.Collator("en", { numeric: true }).compare;
 
+/** @type {Party} */
+const NOBODY = { Service: "", Stack: "", Container: "", Node: "", Address: "", Domain: "", IsOutside: false };
+
+/** @returns {Graph} */
+export function emptyGraph() {
+  return { vertices: new Map(), edges: new Map() };
+}
+
 /** @param {Vertex["kind"]} kind @param {string} id @param {string} name @param {string} group @returns {Vertex} */
 export function newVertex(kind, id, name, group) {
-  return { kind, id, name, label: name, group, networks: new Set(), endpoints: [], lookups: [], members: [], isMatch: false };
+  return { kind, id, name, label: name, group, networks: new Set(), service: null, endpoints: [], lookups: [], members: [], isMatch: false };
 }
 
 /**
@@ -25,7 +35,7 @@ export function addVertex(graph, vertex) {
 
 /** @param {Graph} graph @param {Vertex} source @param {Vertex} target @param {Flow} flow */
 export function addFlow(graph, source, target, flow) {
-  const verdict = verdictOf(flow);
+  const verdict = outcomeOf(flow);
   const id = [source.id, target.id, verdict].join("*");
   const edge = graph.edges.get(id) ?? { id, source, target, verdict, flows: [], bytes: 0 };
   graph.edges.set(id, edge);
@@ -33,24 +43,22 @@ export function addFlow(graph, source, target, flow) {
   edge.bytes += flow.SentBytes + flow.ReceivedBytes;
 }
 
-/** Tells refused flows from other allowed ones, like `flows::is_refused`. @param {Flow} flow */
-export function verdictOf(flow) {
-  if (flow.Verdict !== "allowed" || flow.Answered || !flow.Refused) return flow.Verdict;
-  const isStream = flow.Connections === 1 && flow.LastSeen - flow.FirstSeen >= 10;
-  return flow.Protocol === "udp" && (flow.Refused < flow.Connections || isStream) ? "allowed" : "refused";
+/** @param {Party} party */
+function idOf({ Service, Container }) {
+  return Service ? `service ${Service}` : Container && `container ${Container}`;
 }
 
 /** Returns null for an outside peer. @param {Graph} graph @param {Party} party @param {string[]} networks */
-function addService(graph, { Service, Container, Stack, IsOutside }, networks) {
+function addService(graph, party, networks) {
+  const { Service, Container, Stack, IsOutside } = party;
   const name = Service || Container;
   if (!name && IsOutside) return null;
   const network = networks.toSorted().find((network) => network !== "ingress") ?? networks[0];
   const group = Stack ? `stack ${Stack}` : `network ${network ?? "none"}`;
-  const id = name ? `${Service ? "service" : "container"} ${name}` : `unknown of ${group}`;
-  const vertex = addVertex(graph, newVertex("service", id, name || "unknown", group));
+  const vertex = addVertex(graph, newVertex("service", idOf(party) || `unknown of ${group}`, name || "unknown", group));
   if (Stack && name.startsWith(`${Stack}_`)) vertex.label = name.slice(Stack.length + 1);
-  // Only flows tell the networks of containers that have ended, or that nobody reports.
-  if (!vertex.endpoints.length) networks.forEach((network) => vertex.networks.add(network));
+  // Only flows tell the networks of containers that nobody reports.
+  if (!vertex.service && !vertex.endpoints.length) networks.forEach((network) => vertex.networks.add(network));
   return vertex;
 }
 
@@ -64,7 +72,7 @@ function passes(flow, { network, port, verdict }) {
   // Outside peers and lookups belong to all networks of their container.
   const isInside = !flow.From.IsOutside && !flow.To.IsOutside && flow.Verdict !== "failed";
   if (network && isInside && flow.Network !== network) return false;
-  return (!port || hasPort(flow, port)) && (!verdict || verdictOf(flow) === verdict);
+  return (!port || hasPort(flow, port)) && (!verdict || outcomeOf(flow) === verdict);
 }
 
 /** @param {Vertex} vertex @param {View} view */
@@ -80,7 +88,7 @@ function isFound(vertex, { search = "" }) {
 
 /** Sorts by id, so that the order of a report does not change the layout. @template {{id: string}} T @param {T[]} items */
 function sorted(items) {
-  return new Map(items.toSorted((a, b) => byName(a.id, b.id)).map((item) => [item.id, item]));
+  return new Map(items.toSorted((a, b) => (a.id < b.id ? -1 : 1)).map((item) => [item.id, item]));
 }
 
 /** Keeps the vertices that the view asks for, and their peers. @param {Graph} graph @param {View} view @returns {Graph} */
@@ -97,30 +105,70 @@ function narrow(graph, view) {
   return { vertices: sorted([...vertices]), edges: sorted(edges) };
 }
 
-/** @param {Traffic} traffic @param {View} view */
-export function graphOf(traffic, view) {
-  /** @type {Graph} */
-  const graph = { vertices: new Map(), edges: new Map() };
+/** The services and containers that exist now. @param {Overview | null} swarm @param {Traffic} traffic */
+function present(swarm, traffic) {
+  const graph = emptyGraph();
+  for (const service of swarm?.Services ?? []) {
+    const vertex = addService(graph, { ...NOBODY, Service: service.Name, Stack: service.Stack }, service.Networks);
+    if (vertex) vertex.service = service;
+  }
   for (const endpoint of traffic.Endpoints) {
+    // The tasks of a removed service take a while to stop.
+    if (swarm && endpoint.IsTask && !graph.vertices.has(idOf(endpoint))) continue;
     const vertex = addService(graph, endpoint, endpoint.Networks);
     vertex?.endpoints.push(endpoint);
     endpoint.Networks.forEach((network) => vertex?.networks.add(network));
   }
+  return graph;
+}
+
+/** Adds a flow as an edge, with the vertices that the graph lacks. @param {Graph} graph @param {Flow} flow */
+function connect(graph, flow) {
+  const networks = flow.Network ? [flow.Network] : [];
+  const client = addService(graph, flow.From, networks);
+  const server = addService(graph, flow.To, networks);
+  const group = (client ?? server)?.group ?? `network ${flow.Network}`;
+  const domain = flow.Protocol === "lookup" ? flow.To.Address : flow.To.Domain;
+  const source = client ?? addVertex(graph, outsideVertex("from", group, flow.From.Domain));
+  const target = server ?? addVertex(graph, outsideVertex("to", group, domain));
+  addFlow(graph, source, target, flow);
+}
+
+/** `swarm` is null unless the daemon is a manager. @param {Overview | null} swarm @param {Traffic} traffic @param {View} view @returns {Picture} */
+export function pictureOf(swarm, traffic, view) {
+  const now = present(swarm, traffic);
+  const existing = new Set(now.vertices.keys());
+  const reporting = new Set(traffic.Nodes.map((node) => node.Name));
+  // Of the containers of a node without a report, nobody knows whether they still run.
+  const isGone = (/** @type {Party} */ party) =>
+    idOf(party) && !existing.has(idOf(party)) && ((swarm && party.Service) || reporting.has(party.Node));
+  const [earlier, strays, probes] = [emptyGraph(), emptyGraph(), emptyGraph()];
+  const history = outdated(traffic.Flows.filter((flow) => !flow.IsProbe && flow.Verdict !== "stray"));
   for (const flow of traffic.Flows.filter((flow) => passes(flow, view))) {
-    const networks = flow.Network ? [flow.Network] : [];
-    const client = addService(graph, flow.From, networks);
-    if (flow.Verdict === "failed") {
-      client?.lookups.push(flow);
-      continue;
-    }
-    const server = addService(graph, flow.To, networks);
-    const group = (client ?? server)?.group ?? `network ${flow.Network}`;
-    const domain = flow.Protocol === "lookup" ? flow.To.Address : flow.To.Domain;
-    const source = client ?? addVertex(graph, outsideVertex("from", group, flow.From.Domain));
-    const target = server ?? addVertex(graph, outsideVertex("to", group, domain));
-    addFlow(graph, source, target, flow);
+    // A client may have ended because of its problem.
+    const hasLeft = isGone(flow.From) && (flow.From.Service || outcomeOf(flow) === "allowed");
+    // Such as the last packets to a task that has just ended.
+    const isToNobody = !idOf(flow.To) && !flow.To.IsOutside && !flow.ReceivedBytes && outcomeOf(flow) === "allowed";
+    if (flow.IsProbe) connect(probes, flow);
+    else if (flow.Verdict === "stray") connect(strays, flow);
+    else if (history.has(flow) || hasLeft || isToNobody || isGone(flow.To)) connect(earlier, flow);
+    else if (flow.Verdict === "failed") addService(now, flow.From, [])?.lookups.push(flow);
+    else connect(now, flow);
   }
-  return narrow(graph, view);
+  return {
+    ...narrow(now, view),
+    earlier: [...narrow(earlier, view).edges.values()],
+    strays: [...narrow(strays, view).edges.values()],
+    probes: [...narrow(probes, view).edges.values()],
+  };
+}
+
+/** The word for what is wrong or under way in a service, or in one of a folded group. @param {Vertex} vertex @returns {string} */
+export function troubleOf({ service, members }) {
+  if (!service) return members.map(troubleOf).find(Boolean) ?? "";
+  const kind = service.Conditions[0]?.Kind ?? "";
+  if (kind === "finished" && !service.Running) return "";
+  return kind || (!service.IsJob && service.Running < service.Wanted ? "lacks replicas" : "");
 }
 
 /** @param {Graph} graph */

@@ -25,12 +25,20 @@ export function shorten(text, width = 270) {
 }
 
 /** The number beside a name. @param {Vertex} vertex */
-export function countOf({ members, endpoints }) {
+export function countOf({ members, service, endpoints }) {
+  if (service) return service.IsJob ? "job" : `${service.Running}/${service.Wanted}`;
   if (members.length) return several(members.length, "service");
   return endpoints.length > 1 ? `${endpoints.length}×` : "";
 }
 
+/** The class that colours a service's trouble. @param {string} trouble */
+export function toneOf(trouble) {
+  if (!trouble) return "";
+  return trouble.startsWith("fail") ? "failed" : "waiting";
+}
+
 /** @param {Edge} edge */
 export function labelOf(edge) {
+  if (edge.verdict === "unanswered") return `${portsOf(edge)}: no answer`;
   return (edge.verdict === "dropped" ? "✕ " : "") + portsOf(edge);
 }

@@ -1,30 +1,37 @@
-// Asks for the traffic every two seconds, and keeps map and panel in step with it and with the user's choice.
+// Asks for the swarm's state and its traffic, and keeps map and panel in step with them and with the user's choice.
 
 import * as camera from "./camera.js";
 import { byId, html } from "./dom.js";
+import { explanation } from "./explanation.js";
 import { fold, truncate } from "./fold.js";
-import { graphOf, servicesOf } from "./graph.js";
+import { pictureOf, servicesOf, troubleOf } from "./graph.js";
 import { layOut } from "./layout.js";
 import * as map from "./map.js";
+import { membersOf } from "./members.js";
 import * as panel from "./panel.js";
+import { ringOf } from "./ring.js";
 import * as address from "./view.js";
 
-const POLL = 2000;
 /** @type {Record<string, string>} */
 const SECONDS = { minute: "60", all: "" };
 
 let view = address.read();
+/** @type {Overview | null} */
+let swarm = null;
 /** @type {Traffic} */
 let traffic = { Nodes: [], Endpoints: [], Flows: [], Silent: [], LostRecords: 0, LostPackets: 0 };
 /** The rules, or the reason why they are missing. @type {Policies | string} */
 let policies = "Loading …";
 /** Everything that passes the filters. */
-let graph = graphOf(traffic, view);
-/** The graph as it is on the map. */
+let graph = pictureOf(swarm, traffic, view);
+/** The graph as it is on the map. @type {Graph} */
 let drawn = graph;
-/** Edges that have had traffic since the report before. @type {Set<string>} */
-let active = new Set();
-let isExplained = false;
+/** @type {ReturnType<typeof explanation> | null} */
+let explained = null;
+/** Whether a change is not drawn yet. */
+let isBehind = false;
+/** Why a route has failed the last time. @type {Map<string, string>} */
+const failures = new Map();
 
 /** @template T @param {string} route @param {URLSearchParams} query @returns {Promise<T>} */
 async function ask(route, query) {
@@ -43,22 +50,30 @@ function isPressed() {
   return document.querySelector("#panel:active, #map:active") !== null;
 }
 
-function details() {
+/** @param {Vertex} [from] */
+function details(from) {
   const edge = drawn.edges.get(view.edge ?? "") ?? graph.edges.get(view.edge ?? "");
-  const from = vertexBy(view.from);
-  const to = vertexBy(view.to);
   if (edge) return panel.edgeDetails(edge);
-  if (!from) return panel.overview(graph, traffic);
-  if (!to || !from.endpoints.length) return panel.vertexDetails(from.kind === "service" ? graph : drawn, from, policies);
-  isExplained = true;
-  return panel.explanation(graph, from, to, (query) => ask("explain", query));
+  if (from) return panel.vertexDetails(from.kind === "service" ? graph : drawn, from, policies);
+  return panel.overview(graph, traffic, ringOf(membersOf(swarm, traffic)));
 }
 
 function drawPanel() {
-  // An explanation stays, and so does text that is being copied.
-  if (isExplained || getSelection()?.isCollapsed === false) return;
+  const from = vertexBy(view.from);
+  const to = vertexBy(view.to);
+  if (from?.endpoints.length && to) {
+    if (!explained) {
+      explained = explanation(graph, from, to, (query) => ask("explain", query));
+      byId("panel").replaceChildren(...explained.parts);
+    }
+    explained.update([from, to], policies);
+    return;
+  }
+  explained = null;
+  // Text that is being copied stays.
+  if (getSelection()?.isCollapsed === false) return;
   const focused = document.activeElement?.getAttribute("data-edge");
-  byId("panel").replaceChildren(...details());
+  byId("panel").replaceChildren(...details(from));
   [...byId("panel").querySelectorAll("button")].find((button) => button.dataset.edge === focused)?.focus();
 }
 
@@ -66,42 +81,51 @@ function summarize() {
   const flows = [...graph.edges.values()].flatMap((edge) => edge.flows);
   const attempts = (/** @type {string} */ verdict) => flows.reduce((sum, flow) => sum + (flow.Verdict === verdict ? flow.Connections : 0), 0);
   /** @type {[number, string, string][]} */
-  const figures = [[servicesOf(graph).length, "services", ""], [attempts("allowed"), "connections", ""], [attempts("audited"), "audited", "audited"], [attempts("dropped"), "dropped", "dropped"]];
-  const shown = figures.filter(([count, , tone]) => count || !tone);
+  const figures = [
+    [servicesOf(graph).filter(({ id }) => !id.startsWith("unknown")).length, "services", ""],
+    [servicesOf(graph).filter(troubleOf).length, "to look at", "audited"],
+    [swarm?.Nodes.filter((node) => node.State === "down").length ?? 0, "nodes down", "dropped"],
+    [attempts("allowed"), "connections", ""],
+    [attempts("audited"), "audited", "audited"],
+    [attempts("dropped"), "dropped", "dropped"],
+  ];
+  const shown = figures.filter(([count, , tone]) => count || (!tone && traffic.Nodes.length));
   byId("summary").replaceChildren(...shown.map(([count, noun, tone]) =>
-    html("span", { class: tone }, html("b", {}, count.toLocaleString("en")), ` ${count === 1 ? noun.replace(/s$/, "") : noun}`)));
+    html("span", { class: tone }, html("b", {}, count.toLocaleString("en")), ` ${count === 1 ? noun.replace(/s\b/, "") : noun}`)));
+}
+
+/** All services and containers, whatever the filters. */
+function parts() {
+  return [...swarm?.Services ?? [], ...traffic.Endpoints];
 }
 
 /** Says why the map shows less than the report has. @param {Graph} folded */
 function notice({ vertices, edges }) {
-  if (!vertices.size && traffic.Endpoints.length) return "Nothing matches these filters.";
+  if (!vertices.size && parts().length) return "Nothing matches these filters.";
   if (drawn.edges.size < edges.size || drawn.vertices.size < vertices.size) {
     return `${drawn.vertices.size} of ${vertices.size} boxes and ${drawn.edges.size} of ${edges.size} edges are drawn. Search or filter to see the others.`;
   }
   return [...vertices.values()].some(({ kind }) => kind === "folded") ? "Stacks are folded. Select one to open it." : "";
 }
 
-function draw(isNewReport = false) {
-  const former = drawn;
-  graph = graphOf(traffic, view);
+function draw() {
+  isBehind = false;
+  graph = pictureOf(swarm, traffic, view);
   const folded = fold(graph, view);
   drawn = truncate(folded);
-  if (isNewReport) {
-    active = new Set([...drawn.edges.values()].filter((edge) => edge.bytes > (former.edges.get(edge.id)?.bytes ?? 0)).map((edge) => edge.id));
-  }
   byId("notice").textContent = notice(folded);
-  byId("empty").hidden = graph.vertices.size + traffic.Endpoints.length > 0;
-  address.show(view, traffic);
+  byId("empty").hidden = graph.vertices.size + parts().length > 0;
+  address.show(view, parts());
   summarize();
   drawPanel();
   const layout = layOut(drawn, byId("map").getBoundingClientRect());
-  map.draw(drawn, layout, active, view);
+  map.draw(drawn, layout, view);
   camera.follow(layout);
 }
 
-/** Asks for the rules only while a service's panel is open. */
+/** Asks for the rules only while a service is selected, because all nodes list their containers for that. */
 async function refreshRules() {
-  if (vertexBy(view.from)?.kind !== "service" || view.to) return;
+  if (vertexBy(view.from)?.kind !== "service") return;
   try {
     policies = await ask("policies", new URLSearchParams());
   } catch (error) {
@@ -110,14 +134,35 @@ async function refreshRules() {
   if (!isPressed()) drawPanel();
 }
 
-async function refresh() {
-  try {
-    traffic = await ask("traffic", new URLSearchParams({ seconds: SECONDS[view.period ?? ""] ?? "900" }));
-    if (!isPressed()) draw(true);
-    byId("problem").hidden = true;
-  } catch (error) {
-    byId("problem").textContent = `The map is out of date: ${/** @type {Error} */ (error).message}`;
-    byId("problem").hidden = false;
+async function refreshSwarm() {
+  const former = JSON.stringify(swarm);
+  swarm = await ask("overview", new URLSearchParams());
+  isBehind ||= JSON.stringify(swarm) !== former;
+  if (isBehind && !isPressed()) draw();
+}
+
+async function refreshTraffic() {
+  const { period = "" } = view;
+  /** @type {Traffic} */
+  const report = await ask("traffic", new URLSearchParams({ seconds: SECONDS[period] ?? "900", limitCounts: "1" }));
+  if (period !== (view.period ?? "")) return;
+  traffic = report;
+  isBehind = true;
+  if (!isPressed()) draw();
+}
+
+/** Shows a banner while a refresh fails. @param {() => Promise<void>} refresh */
+async function attempt(refresh) {
+  await refresh().then(() => failures.delete(refresh.name), (error) => failures.set(refresh.name, error.message));
+  byId("problem").textContent = `The map is out of date: ${[...failures.values()][0]}`;
+  byId("problem").hidden = !failures.size;
+}
+
+/** @param {number} pause in milliseconds @param {() => Promise<void>} refresh */
+async function repeat(pause, refresh) {
+  for (;;) {
+    await attempt(refresh);
+    await new Promise((resolve) => setTimeout(resolve, pause));
   }
 }
 
@@ -142,12 +187,12 @@ function choose(event) {
 address.listen(() => {
   const former = view;
   view = address.read();
-  isExplained = false;
+  explained = null;
   if (getSelection()?.containsNode(byId("panel"), true)) getSelection()?.removeAllRanges();
   if (address.filtersOf(view) !== address.filtersOf(former)) camera.reset();
   draw();
   byId("panel").scrollTop = 0;
-  if (view.period !== former.period) refresh();
+  if (view.period !== former.period) attempt(refreshTraffic);
   refreshRules();
 });
 camera.listen(choose);
@@ -189,9 +234,7 @@ addEventListener("keydown", (event) => {
   }
 });
 
-for (let round = 0; ; round++) {
-  await refresh();
-  // All nodes list their containers for the rules.
-  if (round % 5 === 0) refreshRules();
-  await new Promise((resolve) => setTimeout(resolve, POLL));
-}
+// Each has its own loop: a node that was cut off holds up the traffic, and must not hold up the state.
+repeat(700, refreshSwarm);
+repeat(2000, refreshTraffic);
+repeat(3000, refreshRules);

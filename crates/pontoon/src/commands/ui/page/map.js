@@ -1,8 +1,8 @@
 // Draws the graph.
 
 import { byId, fill, several, size, svg } from "./dom.js";
-import { portsOf, titleOf } from "./graph.js";
-import { NAME, SMALL, countOf, labelOf, shorten } from "./labels.js";
+import { portsOf, titleOf, troubleOf } from "./graph.js";
+import { NAME, SMALL, countOf, labelOf, shorten, toneOf } from "./labels.js";
 
 const HUES = [212, 280, 165, 28, 330, 95, 245, 190];
 /** With more edges, none is animated. */
@@ -54,8 +54,8 @@ function classes(...names) {
   return names.filter(Boolean).join(" ");
 }
 
-/** @param {Graph} graph @param {Layout} layout @param {Set<string>} active edges with new traffic @param {View} view */
-export function draw(graph, layout, active, view) {
+/** @param {Graph} graph @param {Layout} layout @param {View} view */
+export function draw(graph, layout, view) {
   const edges = [...graph.edges.values()];
   const hasChoice = graph.edges.has(view.edge ?? "") || graph.vertices.has(view.from ?? "");
   const isChosen = (/** @type {Vertex} */ vertex) => vertex.id === view.from || vertex.id === view.to;
@@ -81,7 +81,8 @@ export function draw(graph, layout, active, view) {
     const width = edge.verdict === "allowed" ? Math.min(5, Math.max(1.4, Math.log10(edge.bytes + 1) - 3)) : 2;
     const { line, head } = curve(route.points, width);
     const label = `${edge.source.name} to ${edge.target.name}, ${portsOf(edge)}: ${edge.verdict}, ${size(edge.bytes)}`;
-    const states = classes("edge", edge.verdict, active.has(id) && "active", id === view.edge && "selected", !isLit(edge) && "dimmed");
+    const isActive = edge.flows.some((flow) => flow.IdleSeconds <= 2);
+    const states = classes("edge", edge.verdict, isActive && "active", id === view.edge && "selected", !isLit(edge) && "dimmed");
     fill(group, { class: states, tabindex: isLit(edge) && (hasChoice || edges.length < CROWDED) ? 0 : -1, role: "button", "aria-label": label });
     parts(group, [
       ["title", {}, label],
@@ -95,9 +96,9 @@ export function draw(graph, layout, active, view) {
   join("vertices", graph.vertices, (group, vertex, id) => {
     const { x, y, width, height } = /** @type {Box} */ (layout.boxes.get(id));
     const isMarked = hasChoice ? isChosen(vertex) || neighbours.has(vertex) : vertex.isMatch;
-    const states = classes("vertex", vertex.kind, vertex.endpoints[0]?.Policy, isChosen(vertex) && "selected", !isMarked && "dimmed");
-    const count = vertex.endpoints.length ? several(vertex.endpoints.length, "container") : countOf(vertex);
-    const label = count ? `${vertex.name}, ${count}` : vertex.name;
+    const states = classes("vertex", vertex.kind, vertex.endpoints[0]?.Policy, toneOf(troubleOf(vertex)), isChosen(vertex) && "selected", !isMarked && "dimmed");
+    const count = !vertex.service && vertex.endpoints.length ? several(vertex.endpoints.length, "container") : countOf(vertex);
+    const label = [vertex.name, count, troubleOf(vertex)].filter(Boolean).join(", ");
     fill(group, { class: states, transform: `translate(${x},${y})`, tabindex: isMarked || hasChoice ? 0 : -1, role: "button", "aria-label": label });
     parts(group, [
       ["title", {}, label],

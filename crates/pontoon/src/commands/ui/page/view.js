@@ -38,10 +38,10 @@ function offer(id, names) {
   picker.replaceChildren(all, ...wanted.map((name) => new Option(name, name)));
 }
 
-/** Sets the fields of the header. @param {View} view @param {Traffic} traffic */
-export function show(view, { Endpoints }) {
-  offer("stack", [view.stack ?? "", ...Endpoints.map((endpoint) => endpoint.Stack)]);
-  offer("network", [view.network ?? "", ...Endpoints.flatMap((endpoint) => endpoint.Networks)]);
+/** Sets the fields of the header. @param {View} view @param {{ Stack: string, Networks: string[] }[]} parts the services and containers */
+export function show(view, parts) {
+  offer("stack", [view.stack ?? "", ...parts.map((part) => part.Stack)]);
+  offer("network", [view.network ?? "", ...parts.flatMap((part) => part.Networks)]);
   for (const name of FIELDS) {
     const value = view[name] ?? "";
     if (field(name).value.trim() !== value) field(name).value = value;

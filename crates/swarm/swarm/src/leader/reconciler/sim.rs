@@ -241,6 +241,11 @@ impl Simulation {
         tasks
     }
 
+    pub fn conditions(&self, service: &str) -> Vec<engine_types::overview::Kind> {
+        let all = crate::conditions(&self.state, &self.state.services[service], self.now);
+        all.iter().map(|condition| condition.kind).collect()
+    }
+
     pub fn per_node(&self, service: &str) -> BTreeMap<String, usize> {
         let mut count = BTreeMap::new();
         for task in self.running(service) {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use engine_types::overview::Kind;
 use swarm_wire::pb;
 use swarm_wire::pb::TaskState;
 use swarm_wire::pb::update_config::{FailureAction, UpdateOrder};
@@ -122,9 +123,26 @@ fn failed_update_pauses() {
 }
 
 #[test]
+fn a_failure_is_a_condition_until_a_version_has_worked_for_a_while() {
+    let mut sim = Simulation::new(1);
+    sim.service("web", 1, |_| {});
+    sim.run();
+    assert_eq!(sim.conditions("web"), []);
+    sim.failing_images.insert("a".into());
+    sim.step_agents();
+    sim.failing_images.clear();
+    assert_eq!(sim.conditions("web"), [Kind::Failing]);
+    sim.run();
+    assert_eq!(sim.running("web").len(), 1);
+    sim.advance(31);
+    assert_eq!(sim.conditions("web"), []);
+}
+
+#[test]
 fn failed_update_is_rolled_back() {
     let mut sim = failing_update(FailureAction::Rollback);
     sim.run();
+    assert_eq!(sim.conditions("web"), [Kind::FailedDeploy]);
     assert_eq!(
         update_state(&sim, "web"),
         Some(UpdateState::RollbackCompleted)

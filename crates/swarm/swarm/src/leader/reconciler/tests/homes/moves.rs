@@ -55,7 +55,10 @@ fn all_that_share_data_move_together() {
     assert_eq!(record.copies.len(), 3);
     assert_eq!(phase(&sim), Some(Phase::Copying));
     assert_eq!(sim.running("app").len(), 2);
+    let moving = [engine_types::overview::Kind::Moving];
+    assert_eq!(sim.conditions("app"), moving);
     step(&mut sim, Phase::Stopping);
+    assert_eq!(sim.conditions("db"), moving);
     assert_eq!(phase(&sim), Some(Phase::Stopped));
     assert!(!record.has_arrived(&sim.state));
     step(&mut sim, Phase::Copied);
