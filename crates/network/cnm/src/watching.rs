@@ -130,9 +130,9 @@ impl AppliedFilters {
         };
         let reason = match seen.fault {
             None => String::new(),
-            // After a partition, a node learns of the others' containers a moment after their packets arrive.
-            Some(Fault::NoRule) if seen.is_incoming && !peer.is_outside && !peer.is_workload() => {
-                flows::UNKNOWN_SENDER.into()
+            // A node forgets the containers of one that is cut off, and a service without tasks. No rule about them can match then.
+            Some(Fault::NoRule) if !peer.is_outside && !peer.is_workload() => {
+                flows::UNKNOWN_PEER.into()
             }
             Some(Fault::NoRule) if seen.is_incoming => {
                 format!("no rule in {} of {}", policy::FROM, own.name())

@@ -16,9 +16,18 @@ pub(crate) struct History {
     reply: Reply,
     /// The time of the first attempt after that reply.
     silent_since: Option<u64>,
+    /// Each packet of a ping is an attempt. TCP's empty acknowledgements are not counted, so silence after its data means nothing.
+    expects_echoes: bool,
 }
 
 impl History {
+    pub fn new(key: &FlowKey) -> Self {
+        Self {
+            expects_echoes: key.protocol == "icmp",
+            ..Self::default()
+        }
+    }
+
     pub fn add(&mut self, more: Totals) {
         if more.answered == 0 && more.refused > 0 {
             self.reply = Reply::Refused;
@@ -26,7 +35,7 @@ impl History {
         } else if more.answered > 0 || more.received_bytes > 0 {
             self.reply = Reply::Answered;
             self.silent_since = None;
-        } else if more.connections > 0 {
+        } else if more.connections > 0 || self.expects_echoes {
             self.silent_since.get_or_insert(more.last_seen);
         }
         let now = more.last_seen;
@@ -135,7 +144,7 @@ mod tests {
 
     #[test]
     fn the_reply_is_the_latest_one() {
-        // One attempt in each second: answered, refused, or neither. A space is a second without one.
+        // One attempt in each second: answered, refused, or neither. A dot is a further packet, and a space is none.
         for (protocol, attempts, expected) in [
             ("tcp", "a", Reply::Answered),
             ("tcp", "aar", Reply::Refused),
@@ -146,17 +155,19 @@ mod tests {
             ("tcp", "aa---", Reply::NoAnswer),
             ("tcp", "---a  ", Reply::Answered),
             ("icmp", "-  ", Reply::NoAnswer),
+            ("icmp", "a...", Reply::NoAnswer),
+            ("tcp", "a...", Reply::Answered),
             ("udp", "----", Reply::Unknown),
             ("udp", "rr", Reply::Refused),
             ("udp", "r---", Reply::Unknown),
         ] {
             let mut key = flow("app", "db", 80, 0).key;
             key.protocol = protocol.into();
-            let mut history = History::default();
+            let mut history = History::new(&key);
             for (second, attempt) in (1..).zip(attempts.chars()) {
                 if attempt != ' ' {
                     history.add(Totals {
-                        connections: 1,
+                        connections: (attempt != '.').into(),
                         answered: (attempt == 'a').into(),
                         refused: (attempt == 'r').into(),
                         first_seen: second,

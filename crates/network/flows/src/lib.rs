@@ -20,7 +20,7 @@ mod totals;
 
 pub use merge::merge;
 pub use recorder::{LOOKUP, Pair, Recorder, TABLE_FULL};
-pub use strays::{NO_CONNECTION, UNKNOWN_SENDER};
+pub use strays::{NO_CONNECTION, UNKNOWN_PEER};
 pub use suggest::{Kind, Label, Suggestion, observer, suggest};
 pub use totals::is_refused;
 

@@ -13,13 +13,17 @@ const MAX_FLOWS: usize = 50_000;
 /// The reports of two nodes may be so many seconds apart.
 const LAG: u64 = 2;
 
+/// The first report is the caller's own.
+///
 /// A flow between two containers is seen on both sides. The server's record has the last word, so the client's is left out, unless
 /// the client's own policy has objected. Only the client knows of attempts that have not arrived, so the server's record learns of those.
 pub fn merge(reports: impl IntoIterator<Item = Traffic>) -> Traffic {
     let mut all = Traffic::default();
     let mut now = 0;
     for mut report in reports {
-        now = now.max(report.time);
+        if now == 0 {
+            now = report.time;
+        }
         if report.time == 0 {
             report
                 .flows

@@ -52,7 +52,10 @@ impl Recorder {
             seen_by: key.seen_by,
         };
         add(&mut self.pairs, pair, totals);
-        self.flows.entry(key).or_default().add(totals);
+        self.flows
+            .entry(key)
+            .or_insert_with_key(History::new)
+            .add(totals);
         self.make_room();
     }
 
@@ -100,7 +103,7 @@ mod tests {
             ("no rule", false),
             ("no rule", true),
             (strays::NO_CONNECTION, false),
-            (strays::UNKNOWN_SENDER, false),
+            (strays::UNKNOWN_PEER, false),
         ] {
             let mut flow = flow("app", "db", 80, 1);
             flow.key.verdict = Verdict::Dropped;

@@ -40,7 +40,7 @@ function report(services, extra = 0) {
     Flows.push(flow(parties[random(services)], parties[random(services)], 1 + random(9999), ["dropped", "audited"][random(6)]));
   }
   return {
-    Nodes: [{ Name: "h1", Address: "", Paths: [] }],
+    Time: 1000, Nodes: [{ Name: "h1", Address: "", Paths: [] }],
     Endpoints: parties.map((party, n) => ({ ...party, IsTask: true, Networks: [`${party.Stack}_default`], Policy: n % 3 ? "" : "enforce" })),
     Flows, Silent: [], LostRecords: 0, LostPackets: 0,
   };

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::clients;
 use crate::common::background::Background;
 use crate::common::random::Random;
-use crate::common::swarm::{CREATE_SERVICE, node_states, task_on, wait_for_replicas};
+use crate::common::swarm::{CREATE_SERVICE, node_states, task_on, virtual_ips, wait_for_replicas};
 use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
 
 const SERVER: &str = "busybox nc -ll -p 80 -e echo hello";
@@ -244,10 +244,20 @@ fn edges_show_what_holds_now() {
         );
         true
     };
+    // This client goes on calling the address when its node has forgotten the service.
+    h1.ok("docker service update -d --label-add 'pontoon.allow.to=service db on 80' web");
+    let address = &virtual_ips(&h1, "db")[0];
+    let address = address.split('/').next().unwrap();
+    h1.ok(&format!(
+        "docker exec -d {web} sh -c 'while sleep 0.5; do nc -w1 {address} 80 & done'"
+    ));
     h2.restart_daemon().unwrap();
     lab.network().partition(&["h2"]).unwrap();
     browser.wait(60, |page| {
         never_blames(page) && page.flagged == ["h2: down"]
+    });
+    browser.wait(60, |page| {
+        never_blames(page) && page.panel.contains("the peer is not known")
     });
     lab.network().heal().unwrap();
     browser.wait(90, |page| {

@@ -8,15 +8,15 @@ const NOBODY = { Service: "", Stack: "", Container: "", Node: "", Address: "", D
 const task = (Service, Node = "h1") => ({ ...NOBODY, Service, Container: `${Service}.1.x`, Node });
 const container = (Container, Node = "h1") => ({ ...NOBODY, Container, Node });
 const endpoint = (party) => ({ ...party, IsTask: Boolean(party.Service), Networks: ["net"], Policy: "" });
-const service = (Name, more) => ({ Name, Stack: "", Networks: ["net"], Running: 1, Wanted: 1, IsJob: false, Conditions: [], ...more });
+const service = (Name, more) => ({ Name, Stack: "", Networks: ["net"], Addresses: [], Created: 0, Running: 1, Wanted: 1, IsJob: false, Conditions: [], ...more });
 const flow = (more) => ({
   Network: "net", From: task("web"), To: task("db"), Protocol: "tcp", Port: 80, Verdict: "allowed", Reason: "", Reply: "answered", IsProbe: false,
   Connections: 1, SentBytes: 1, ReceivedBytes: 1, IdleSeconds: 0, ...more,
 });
 const dropped = (more) => flow({ Verdict: "dropped", Reply: "no answer", ...more });
-const SWARM = { Nodes: [], Services: [service("web"), service("db")] };
+const SWARM = { Nodes: [], Services: [service("web"), service("db"), service("idle", { Running: 0, Addresses: ["10.0.1.9"], Created: 970 })] };
 const traffic = (more) => ({
-  Nodes: [{ Name: "h1", Address: "10.0.0.1", Paths: [] }], Endpoints: [task("web"), task("db")].map(endpoint), Flows: [], Silent: [], ...more,
+  Time: 1000, Nodes: [{ Name: "h1", Address: "10.0.0.1", Paths: [] }], Endpoints: [task("web"), task("db")].map(endpoint), Flows: [], Silent: [], ...more,
 });
 const verdicts = (edges) => [...edges].map((edge) => edge.verdict).join(" ");
 
@@ -39,6 +39,8 @@ for (const [name, Flows, drawn, earlier = ""] of [
   ["an ended container is history", [flow({ From: container("once") })], "", "allowed"],
   ["so is an address that nobody has", [flow({ To: NOBODY, ReceivedBytes: 0 })], "", "allowed"],
   ["the problem of an ended client is drawn", [dropped({ From: container("once") })], "dropped"],
+  ["a service without tasks takes no connection", [flow({ To: task("idle") })], "", "allowed"],
+  ["a new service inherits no problem", [dropped({ To: task("idle"), IdleSeconds: 40 })], "", "dropped"],
   ["a container of a silent node may still run", [flow({ From: container("far", "h2") })], "allowed"],
 ]) {
   test(name, () => {
@@ -46,6 +48,11 @@ for (const [name, Flows, drawn, earlier = ""] of [
     assert.deepEqual([verdicts(picture.edges.values()), verdicts(picture.earlier)], [drawn, earlier]);
   });
 }
+
+test("a service without tasks is known by its address", () => {
+  const Flows = [flow({ To: { ...NOBODY, Address: "10.0.1.9" }, Reply: "no answer" })];
+  assert.deepEqual([...pictureOf(SWARM, traffic({ Flows }), {}).edges.keys()], ["service web*service idle*unanswered"]);
+});
 
 const only = (more) => ({ Nodes: [], Services: [service("new", more)] });
 for (const [name, swarm, expected] of [

@@ -28,6 +28,10 @@ pub struct Service {
     pub name: String,
     pub stack: String,
     pub networks: Vec<String>,
+    /// Its virtual addresses. Nodes forget them while it has no tasks.
+    pub addresses: Vec<String>,
+    /// Seconds since 1970.
+    pub created: i64,
     /// The numbers of `docker service ls`.
     pub running: u64,
     pub wanted: u64,

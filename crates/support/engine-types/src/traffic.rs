@@ -157,7 +157,7 @@ pub enum Verdict {
     Dropped,
     /// A name was not found.
     Failed,
-    /// They belong to no known connection or sender, so no rule has decided about them.
+    /// They belong to no known connection or peer, so no rule has decided about them.
     Stray,
 }
 

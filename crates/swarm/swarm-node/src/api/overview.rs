@@ -48,10 +48,18 @@ fn service(view: &State, service: &Arc<pb::Service>) -> Service {
         .and_then(|spec| spec.annotations.as_ref());
     let stack = annotations.and_then(|own| own.labels.get("com.docker.stack.namespace"));
     let networks = swarm::service_networks(view, service);
+    let virtual_ips = service
+        .endpoint
+        .iter()
+        .flat_map(|endpoint| &endpoint.virtual_ips);
+    let addresses = virtual_ips.filter_map(|ip| ip.addr.split('/').next());
+    let created = service.meta.and_then(|meta| meta.created_at);
     Service {
         name: service.name().into_owned(),
         stack: stack.cloned().unwrap_or_default(),
         networks,
+        addresses: addresses.map(str::to_owned).collect(),
+        created: created.map_or(0, |time| time.seconds),
         running: status.running_tasks,
         wanted: status.desired_tasks,
         is_job: service.job_status.is_some(),

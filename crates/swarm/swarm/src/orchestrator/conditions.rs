@@ -34,6 +34,9 @@ pub fn conditions(state: &State, service: &Arc<pb::Service>, now: SystemTime) ->
         }
     }
     let fits = node_filter(service);
+    if slots::is_global(service) && !state.nodes.values().any(|node| fits(node)) {
+        add(Kind::Waiting, "no node meets its constraints".into());
+    }
     for ((_, node), mut tasks) in slots::all(state, service) {
         let node = state.nodes.get(&node);
         if slots::is_global(service) && node.is_none_or(|node| !fits(node) || is_paused(node)) {

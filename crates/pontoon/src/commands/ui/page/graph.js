@@ -134,24 +134,47 @@ function connect(graph, flow) {
   addFlow(graph, source, target, flow);
 }
 
+/** Names the servers that the nodes know only by a service's address. @param {Overview | null} swarm @param {Flow[]} flows */
+function withServices(swarm, flows) {
+  const owners = new Map(swarm?.Services.flatMap((service) => service.Addresses.map((address) => [address, service])));
+  return flows.map((flow) => {
+    const owner = idOf(flow.To) || flow.To.IsOutside ? undefined : owners.get(flow.To.Address);
+    return owner?.Networks.includes(flow.Network) ? { ...flow, To: { ...flow.To, Service: owner.Name, Stack: owner.Stack } } : flow;
+  });
+}
+
+/** Returns a test for flows whose client or server is no longer there. @param {Graph} now @param {Overview | null} swarm @param {Traffic} traffic */
+function orphanTest(now, swarm, traffic) {
+  const existing = new Map(now.vertices);
+  const reporting = new Set(traffic.Nodes.map((node) => node.Name));
+  /** @param {Party} party @param {Flow} flow */
+  const isGone = (party, flow) => {
+    const vertex = existing.get(idOf(party));
+    // A service may have the name of a removed one.
+    if (vertex) return traffic.Time - flow.IdleSeconds + 1 < (vertex.service?.Created ?? 0);
+    // Of the containers of a node without a report, nobody knows whether they still run.
+    return idOf(party) && ((swarm && party.Service) || reporting.has(party.Node));
+  };
+  return (/** @type {Flow} */ flow) => {
+    const { From, To } = flow;
+    // A container may have ended because of its problem.
+    if (outcomeOf(flow) !== "allowed") return isGone(To, flow) || (From.Service && isGone(From, flow));
+    const isToNobody = idOf(To) ? existing.get(idOf(To))?.service?.Running === 0 : !To.IsOutside && !flow.ReceivedBytes;
+    return isToNobody || isGone(To, flow) || isGone(From, flow);
+  };
+}
+
 /** `swarm` is null unless the daemon is a manager. @param {Overview | null} swarm @param {Traffic} traffic @param {View} view @returns {Picture} */
 export function pictureOf(swarm, traffic, view) {
   const now = present(swarm, traffic);
-  const existing = new Set(now.vertices.keys());
-  const reporting = new Set(traffic.Nodes.map((node) => node.Name));
-  // Of the containers of a node without a report, nobody knows whether they still run.
-  const isGone = (/** @type {Party} */ party) =>
-    idOf(party) && !existing.has(idOf(party)) && ((swarm && party.Service) || reporting.has(party.Node));
   const [earlier, strays, probes] = [emptyGraph(), emptyGraph(), emptyGraph()];
-  const history = outdated(traffic.Flows.filter((flow) => !flow.IsProbe && flow.Verdict !== "stray"));
-  for (const flow of traffic.Flows.filter((flow) => passes(flow, view))) {
-    // A client may have ended because of its problem.
-    const hasLeft = isGone(flow.From) && (flow.From.Service || outcomeOf(flow) === "allowed");
-    // Such as the last packets to a task that has just ended.
-    const isToNobody = !idOf(flow.To) && !flow.To.IsOutside && !flow.ReceivedBytes && outcomeOf(flow) === "allowed";
+  const flows = withServices(swarm, traffic.Flows);
+  const history = outdated(flows.filter((flow) => !flow.IsProbe && flow.Verdict !== "stray"));
+  const isOrphan = orphanTest(now, swarm, traffic);
+  for (const flow of flows.filter((flow) => passes(flow, view))) {
     if (flow.IsProbe) connect(probes, flow);
     else if (flow.Verdict === "stray") connect(strays, flow);
-    else if (history.has(flow) || hasLeft || isToNobody || isGone(flow.To)) connect(earlier, flow);
+    else if (history.has(flow) || isOrphan(flow)) connect(earlier, flow);
     else if (flow.Verdict === "failed") addService(now, flow.From, [])?.lookups.push(flow);
     else connect(now, flow);
   }

@@ -19,7 +19,7 @@ let view = address.read();
 /** @type {Overview | null} */
 let swarm = null;
 /** @type {Traffic} */
-let traffic = { Nodes: [], Endpoints: [], Flows: [], Silent: [], LostRecords: 0, LostPackets: 0 };
+let traffic = { Time: 0, Nodes: [], Endpoints: [], Flows: [], Silent: [], LostRecords: 0, LostPackets: 0 };
 /** The rules, or the reason why they are missing. @type {Policies | string} */
 let policies = "Loading …";
 /** Everything that passes the filters. */
@@ -30,8 +30,8 @@ let drawn = graph;
 let explained = null;
 /** Whether a change is not drawn yet. */
 let isBehind = false;
-/** Why a route has failed the last time. @type {Map<string, string>} */
-const failures = new Map();
+/** Why each refresh is behind, if it is. @type {Map<() => Promise<void>, string>} */
+const problems = new Map();
 
 /** @template T @param {string} route @param {URLSearchParams} query @returns {Promise<T>} */
 async function ask(route, query) {
@@ -79,7 +79,7 @@ function drawPanel() {
 
 function summarize() {
   const flows = [...graph.edges.values()].flatMap((edge) => edge.flows);
-  const attempts = (/** @type {string} */ verdict) => flows.reduce((sum, flow) => sum + (flow.Verdict === verdict ? flow.Connections : 0), 0);
+  const attempts = (/** @type {string} */ verdict) => flows.reduce((sum, flow) => sum + (flow.Verdict === verdict ? flow.Connections || Number(verdict !== "allowed") : 0), 0);
   /** @type {[number, string, string][]} */
   const figures = [
     [servicesOf(graph).filter(({ id }) => !id.startsWith("unknown")).length, "services", ""],
@@ -143,19 +143,26 @@ async function refreshSwarm() {
 
 async function refreshTraffic() {
   const { period = "" } = view;
+  const warning = setTimeout(() => tell(refreshTraffic, "a node is slow to report its flows"), 5000);
   /** @type {Traffic} */
-  const report = await ask("traffic", new URLSearchParams({ seconds: SECONDS[period] ?? "900", limitCounts: "1" }));
+  const report = await ask("traffic", new URLSearchParams({ seconds: SECONDS[period] ?? "900", limitCounts: "1" })).finally(() => clearTimeout(warning));
   if (period !== (view.period ?? "")) return;
   traffic = report;
   isBehind = true;
   if (!isPressed()) draw();
 }
 
-/** Shows a banner while a refresh fails. @param {() => Promise<void>} refresh */
-async function attempt(refresh) {
-  await refresh().then(() => failures.delete(refresh.name), (error) => failures.set(refresh.name, error.message));
-  byId("problem").textContent = `The map is out of date: ${[...failures.values()][0]}`;
-  byId("problem").hidden = !failures.size;
+/** Shows a banner while any refresh has a problem. @param {() => Promise<void>} refresh @param {string} problem */
+function tell(refresh, problem) {
+  problems.set(refresh, problem);
+  const first = [...problems.values()].find(Boolean);
+  byId("problem").textContent = `The map is out of date: ${first}`;
+  byId("problem").hidden = !first;
+}
+
+/** @param {() => Promise<void>} refresh */
+function attempt(refresh) {
+  return refresh().then(() => tell(refresh, ""), (error) => tell(refresh, error.message));
 }
 
 /** @param {number} pause in milliseconds @param {() => Promise<void>} refresh */

@@ -24,9 +24,9 @@ function captionOf(edge) {
 /** @param {Edge} edge */
 function summaryOf({ flows, verdict, bytes }) {
   const count = flows.reduce((sum, flow) => sum + flow.Connections, 0);
-  if (verdict === "allowed") return `${several(count, "connection")} · ${size(bytes)}`;
+  if (verdict === "allowed") return `${count ? several(count, "connection") : "open connections"} · ${size(bytes)}`;
   // A flow's count includes the attempts that had another reply before.
-  return REPLIES[verdict] ?? `${count}× ${verdict}: ${flows[0].Reason}`;
+  return REPLIES[verdict] ?? `${count ? `${count}× ` : ""}${verdict}: ${flows[0].Reason}`;
 }
 
 /** A line that selects its edge. @param {Edge} edge */

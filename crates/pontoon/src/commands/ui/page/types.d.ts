@@ -14,12 +14,13 @@ interface TunnelPath { Name: string; Address: string; Kind: string; Relay: strin
 interface Path extends Partial<TunnelPath> { Address: string; RoundTripMicroseconds: number | null; MTU: number; IsNarrow: boolean; IsEncrypted: boolean; PlainNetworks: string[] }
 interface Host { Name: string; Address: string; Paths: Path[] }
 interface Traffic {
-  Nodes: Host[]; Endpoints: Endpoint[]; Flows: Flow[]; Silent: string[]; LostRecords: number; LostPackets: number;
+  Time: number; Nodes: Host[]; Endpoints: Endpoint[]; Flows: Flow[]; Silent: string[]; LostRecords: number; LostPackets: number;
   /** Only while `pontoon swarm anywhere` is on. */
   Anywhere?: { Address: string; Paths: TunnelPath[] }[];
 }
 interface Service {
-  Name: string; Stack: string; Networks: string[]; Running: number; Wanted: number; IsJob: boolean; Conditions: { Kind: string; Text: string }[];
+  Name: string; Stack: string; Networks: string[]; Addresses: string[]; Created: number;
+  Running: number; Wanted: number; IsJob: boolean; Conditions: { Kind: string; Text: string }[];
 }
 interface Overview { Nodes: { Name: string; Address: string; State: string; Availability: string; Problem: string }[]; Services: Service[] }
 interface Explanation { Reached: boolean; Wrong: string | null; Steps: { Name: string; State: string; Text: string; Advice: string }[] }
