@@ -141,7 +141,7 @@ fn special_and_huge_files_and_floods_of_output_cost_little_memory() {
            echo '[{{"Config":"config","Layers":["layer"]}}]' >manifest.json; tar c . | docker load"#,
         h1.dir().display()
     );
-    assert_refused(&h1, &load, "layer: not a regular file");
+    assert_refused(&h1, &load, "layer is missing or not a regular file");
 
     h1.ok(&format!(
         "docker run -d --name loud --stop-timeout 0 --health-interval 100ms --health-cmd '{flood}' \

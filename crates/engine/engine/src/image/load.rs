@@ -263,7 +263,9 @@ impl Archive<'_> {
 }
 
 fn missing(path: &str) -> Error {
-    Error::invalid(format!("invalid archive: {path} is missing"))
+    Error::invalid(format!(
+        "invalid archive: {path} is missing or not a regular file"
+    ))
 }
 
 /// The path of a blob in an OCI layout.
