@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{ErrorKind, Result, Seek as _, copy};
+use std::io::{ErrorKind, Result, Seek as _, Write as _, copy};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -197,7 +197,20 @@ impl LogFiles {
             // The log's own directory goes with its container.
             let lasting = self.path.ancestors().nth(2).ok_or(ErrorKind::NotFound)?;
             let mut plain = tempfile::tempfile_in(lasting)?;
-            copy(&mut MultiGzDecoder::new(file), &mut plain)?;
+            match copy(&mut MultiGzDecoder::new(file), &mut plain) {
+                // A crash of dockerd can leave such a file. The later ones are still good.
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::UnexpectedEof | ErrorKind::InvalidInput
+                    ) =>
+                {
+                    tracing::warn!(path = %self.path.display(), %error, "a compressed file of this log is damaged, and its rest is skipped");
+                    plain.write_all(b"\n")?;
+                }
+                Err(error) => return Err(error),
+                Ok(_) => {}
+            }
             file = plain;
         }
         Ok(LogFile {
