@@ -166,7 +166,7 @@ fn assert_overlay_is_shared(engines: [Engine; 2]) {
         ("/Description/Platform/Architecture", "x86_64"),
         (
             "/Description/Engine/EngineVersion",
-            &worker.ok("docker version -f '{{.Server.Version}}'"),
+            &worker.ok("docker version -f '{{.Server.Version}}' | tr - ."),
         ),
         ("/Status/Addr", &worker.addr.to_string()),
     ] {
