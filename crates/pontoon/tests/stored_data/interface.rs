@@ -158,7 +158,7 @@ fn populated(sharing: Sharing, program: &Path) -> (Site, Registry) {
         h1.ok(&format!("{} swarm token create", program.display()));
         h1.ok(&format!(
             "{CREATE_SERVICE} --name limited --network app --limit-memory 64m --reserve-cpu 0.1 \
-             --constraint node.hostname==h1 --mount src=kept,dst=/kept -e A=b {BUSYBOX} {SERVER}"
+             --constraint node.hostname==h1 --mount src=kept,dst=/kept -e A=b --container-label a=b {BUSYBOX} {SERVER}"
         ));
         h1.ok("docker service update -d --label-add updated=yes limited");
         wait_for_replicas(60, h1, "limited", "1/1");

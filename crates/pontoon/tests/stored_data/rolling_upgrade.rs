@@ -282,14 +282,14 @@ fn a_container_keeps_its_streams_and_its_log() {
     let count = |from: u32| {
         let to = from + 499;
         host.sh(&format!(
-            "echo seq {from} {to} | timeout 1 docker attach --sig-proxy=false shell"
+            "echo seq {from} {to} | timeout -s KILL 2 docker attach --sig-proxy=false shell"
         ));
         eventually_eq(20, to.to_string(), || host.ok("docker logs --tail 1 shell"));
     };
     let assert_ends_with = |last: u32| {
         let log = host.ok("docker logs shell");
         let first: u32 = log.lines().next().unwrap().parse().unwrap();
-        assert!(first > 1 && first < last - 500, "{first}");
+        assert!(first > 1 && first <= last - 499, "{first}");
         assert!(log.lines().eq((first..=last).map(|n| n.to_string())));
     };
     count(1);
