@@ -15,7 +15,7 @@ use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, 
 
 const SERVER: &str = "busybox nc -ll -p 80 -e echo hello";
 
-/// What `live_map_viewer.js` sees.
+/// The contents of the page, as `live_map_viewer.js` reports them.
 #[derive(Debug, Default, Deserialize)]
 struct Page {
     boxes: Vec<String>,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Period {
-    /// Those with packets in the last so many seconds, or all.
+    /// Selects the flows with packets in this many past seconds. `None` selects all.
     pub seconds: Option<u64>,
     /// They count only that time, instead of the whole recording.
     pub limits_counts: bool,
@@ -17,7 +17,7 @@ pub struct Period {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Traffic {
-    /// Of the report, in seconds since 1970.
+    /// The time of the report, in seconds since 1970.
     pub time: u64,
     pub nodes: Vec<Node>,
     pub endpoints: Vec<Endpoint>,

@@ -8,7 +8,7 @@ use anyhow::Result;
 use crate::pull;
 
 const SMALL_FILES: usize = 5_000;
-/// Of 40 MiB each.
+/// The large file has this many parts of 40 MiB.
 const LARGE_PARTS: u64 = 4;
 
 const FILES: [(&str, &str); 7] = [

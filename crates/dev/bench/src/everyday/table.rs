@@ -5,7 +5,7 @@ pub struct Timed {
     /// Prepares a round.
     pub before: &'static str,
     pub line: &'static str,
-    /// What a user of Docker types instead.
+    /// The command for Docker, if it differs.
     pub dockers: Option<&'static str>,
     /// Removes what a round has left.
     pub after: &'static str,

@@ -42,7 +42,7 @@ pub(super) struct Instruction {
     /// In upper case.
     pub name: String,
     flags: Vec<(String, String)>,
-    /// What follows the flags.
+    /// The text after the flags.
     pub arguments: String,
     /// All of it, on one line.
     pub text: String,

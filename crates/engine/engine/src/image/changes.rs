@@ -166,7 +166,7 @@ fn apply_line(
     })
 }
 
-/// What runs a command that is no JSON list.
+/// Returns the shell for commands that are not JSON lists.
 pub fn shell(config: &Config) -> Vec<String> {
     let own = config.shell.clone().filter(|shell| !shell.is_empty());
     own.unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned()])

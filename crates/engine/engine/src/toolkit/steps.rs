@@ -24,7 +24,7 @@ pub struct Step {
     pub parent: Option<String>,
     /// It counts only without a parent.
     pub platform: Platform,
-    /// What the history shows.
+    /// The command in the image's history.
     pub command: Vec<String>,
     pub author: String,
     /// The configuration after the step.
