@@ -54,6 +54,7 @@ mod other_daemon;
 mod plugin;
 mod plugin_commands;
 mod runtime;
+mod sha256;
 mod size;
 mod sockets;
 mod spec;

@@ -17,7 +17,6 @@ use std::time::Duration;
 use engine_types::{Error, Result};
 use parking_lot::Mutex;
 use registry::{Descriptor, Repository};
-use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
@@ -25,6 +24,7 @@ use super::store::Images;
 use crate::error::{Doing, blocking};
 use crate::files::directory::ids_in;
 use crate::image::report::Report;
+use crate::sha256::Sha256;
 
 /// How long the rest of an interrupted download is kept.
 pub(crate) const KEPT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -223,7 +223,7 @@ impl Downloads {
             }
         }
         report.status("Verifying Checksum").await;
-        let digest = format!("sha256:{}", hex::encode(partial.hasher.finalize()));
+        let digest = partial.hasher.digest();
         if digest != blob.digest {
             return Err(Failure::from(Error::system(format!(
                 "filesystem layer verification failed for digest {}",
@@ -330,12 +330,12 @@ impl Partial {
                 path.display()
             )));
         }
-        let mut hasher = digest_io::IoWrapper(Sha256::new());
+        let mut hasher = Sha256::default();
         let written = io::copy(&mut file, &mut hasher).doing(what())?;
         file.seek(io::SeekFrom::Start(written)).doing(what())?;
         Ok(Self {
             file: Arc::new(file),
-            hasher: hasher.0,
+            hasher,
             written,
         })
     }

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 
 use engine_types::{Error, Result};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use crate::archive::chunks::{ChunkWriter, piped};
 use crate::archive::{compression, pack, tar_split, unpack};
@@ -14,6 +13,7 @@ use crate::error::Doing;
 use crate::files::directory::{TempFolder, has_entries, ids_in, remove_dir, set_mode};
 use crate::files::root::Root;
 use crate::files::trash;
+use crate::sha256::Sha256;
 
 /// Docker's limit, so that other engines can run the image, too.
 pub(crate) const MAX_LAYERS: usize = 125;
@@ -121,7 +121,7 @@ impl Layers {
             owner: None,
             keep_folders: false,
         };
-        let mut hasher = Sha256::new();
+        let mut hasher = Sha256::default();
         let unpacked = piped(
             |out| {
                 write(&mut Hashed {
@@ -134,7 +134,7 @@ impl Layers {
                     .map_err(|error| unpack::failed("failed to process the layer's tar", &error))
             },
         )?;
-        let diff_id = format!("sha256:{}", hex::encode(hasher.finalize()));
+        let diff_id = hasher.digest();
         if let Some(expected) = expected {
             check_diff_id(expected, &diff_id)?;
         }

@@ -1,7 +1,7 @@
 //! `docker save`: writes an archive that is both an OCI layout and a docker-archive, like Docker since 25.0.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write};
+use std::io::Write;
 use std::sync::Arc;
 
 use engine_types::{Error, Result};
@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::store::Images;
 use crate::error::Doing;
 use crate::model::image::Image;
+use crate::sha256::Hashing;
 
 /// An image to save, and its names in the archive.
 pub(crate) struct Selected {
@@ -163,13 +164,9 @@ fn layer<W: Write>(images: &Images, diff_id: &str, tar: &mut tar::Builder<W>) ->
     let out = tar.get_mut();
     out.write_all(header.as_bytes())
         .doing("write the archive")?;
-    let mut checked = Checked {
-        out,
-        hasher: <sha2::Sha256 as sha2::Digest>::new(),
-        size: 0,
-    };
+    let mut checked = Hashing::new(out);
     images.layers.write_tar(diff_id, &mut checked)?;
-    let got = hex::encode(sha2::Digest::finalize(checked.hasher));
+    let got = checked.hasher.hex();
     if got != hex_of(diff_id) || checked.size != size {
         return Err(Error::system(format!(
             "failed to restore the tar of layer {diff_id}: its files have changed on disk, or its tar contained a file twice"
@@ -179,25 +176,6 @@ fn layer<W: Write>(images: &Images, diff_id: &str, tar: &mut tar::Builder<W>) ->
     let out = tar.get_mut();
     out.write_all(&[0; 512][..usize::try_from(padding).unwrap_or(0)])
         .doing("write the archive")
-}
-
-/// Computes digest and size of what is written.
-struct Checked<'a, W> {
-    out: &'a mut W,
-    hasher: sha2::Sha256,
-    size: u64,
-}
-
-impl<W: Write> Write for Checked<'_, W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let n = self.out.write(bytes)?;
-        sha2::Digest::update(&mut self.hasher, &bytes[..n]);
-        self.size += n as u64;
-        Ok(n)
-    }
-    fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
-    }
 }
 
 fn append<W: Write>(tar: &mut tar::Builder<W>, path: &str, bytes: &[u8]) -> Result<()> {

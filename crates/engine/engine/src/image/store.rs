@@ -9,7 +9,6 @@ use engine_types::id::{is_hex, is_id};
 use engine_types::{Error, Result, Time};
 use image_name::{Reference, repository};
 use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 
 use super::layers::Layers;
 use crate::database::{IMAGES, REFERENCES, Records, Write};
@@ -161,7 +160,7 @@ impl Images {
     }
 
     async fn insert(&self, owner: Owner, file: String, step: Option<String>) -> Result<String> {
-        let id = format!("sha256:{}", hex::encode(Sha256::digest(&file)));
+        let id = registry::digest(file.as_bytes());
         self.claim(owner, &id).await?;
         let mut image = Image {
             id: id.clone(),

@@ -8,7 +8,6 @@ use futures_util::future::try_join_all;
 use image_name::{Reference, canonical};
 use registry::{Access, Credentials, Descriptor, Repository};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
 use super::blobs::{self, Blob};
@@ -18,6 +17,7 @@ use crate::archive::gzip;
 use crate::engine::Engine;
 use crate::error::{Doing, blocking};
 use crate::image::report::Report;
+use crate::sha256::Hashing;
 
 const CONFIG_TYPE: &str = "application/vnd.docker.container.image.v1+json";
 pub(crate) const LAYER_TYPE: &str = "application/vnd.docker.image.rootfs.diff.tar.gzip";
@@ -260,11 +260,7 @@ impl Layer<'_> {
             layers.meta(&diff_id).map_err(own)?.tar_size,
         );
         let compress = blocking(move || {
-            let out = Hashed {
-                inner: ChunkWriter::new(send),
-                hasher: Sha256::new(),
-                size: 0,
-            };
+            let out = Hashing::new(ChunkWriter::new(send));
             let mut tar = Counted {
                 inner: gzip::Encoder::new(out).doing("compress a layer")?,
                 written: 0,
@@ -276,7 +272,7 @@ impl Layer<'_> {
             let out = tar.inner.finish().doing("compress a layer")?;
             out.inner.finish(result.clone());
             result?;
-            let digest = format!("sha256:{}", hex::encode(out.hasher.finalize()));
+            let digest = out.hasher.digest();
             Ok((digest, out.size))
         });
         // If the registry gives up, its error says why; the compressor's only that nobody reads.
@@ -290,25 +286,6 @@ impl Layer<'_> {
             digest,
             size,
         })
-    }
-}
-
-/// Hashes and counts what is sent.
-struct Hashed {
-    inner: ChunkWriter,
-    hasher: Sha256,
-    size: u64,
-}
-
-impl Write for Hashed {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.inner.write(bytes)?;
-        self.hasher.update(&bytes[..written]);
-        self.size += written as u64;
-        Ok(written)
-    }
-    fn flush(&mut self) -> io::Result<()> {
-        self.inner.flush()
     }
 }
 

@@ -14,6 +14,7 @@ use crate::files::overlay::opaque_attribute;
 use crate::files::root::clean;
 use crate::files::tree::{Entry, walk};
 use crate::image::layers::{Layers, Meta};
+use crate::sha256::Hashing;
 
 /// The size and the form of a layer's folder.
 #[derive(Clone, Debug, Default)]
@@ -94,9 +95,9 @@ pub(super) fn adopt(
             LayerTar::Parts(parts) => return write_parts(parts, split).doing(what),
             LayerTar::Whole(tar) => compression::reader(tar)?,
         };
-        let mut tar = digest_io::HashReader::<sha2::Sha256, _>::new(tar);
+        let mut tar = Hashing::new(tar);
         let found = unpack::describe(&mut tar, split).doing(what)?;
-        if !diff_id.ends_with(&hex::encode(tar.finalize())) {
+        if !diff_id.ends_with(&tar.hasher.hex()) {
             return Err(Error::system(format!("layer {diff_id} is damaged")));
         }
         Ok(Meta {

@@ -10,7 +10,6 @@ use flate2::write::GzEncoder;
 use image_name::{Reference, canonical};
 use registry::{Credentials, Descriptor, Repository};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
 use super::push::CONFIG_TYPE;
@@ -26,6 +25,7 @@ use crate::image_commands::pull::for_platform;
 use crate::image_commands::transfer::{Progress, progress};
 use crate::plugin::settings;
 use crate::plugin::store::{PluginFolder, PluginRecord};
+use crate::sha256::Sha256;
 
 /// Maximum size of a plugin's configuration.
 const CONFIG_LIMIT: u32 = 1 << 20;
@@ -367,9 +367,9 @@ fn pack_layer(folder: &PluginFolder) -> io::Result<String> {
         &mut tar,
     )?;
     tar.finish()?;
-    let mut hasher = digest_io::IoWrapper(Sha256::new());
+    let mut hasher = Sha256::default();
     io::copy(&mut File::open(&path)?, &mut hasher)?;
-    let digest = format!("sha256:{}", hex::encode(hasher.0.finalize()));
+    let digest = hasher.digest();
     disk::rename(&path, &folder.blob(&digest), disk::Survives::Crash)?;
     Ok(digest)
 }

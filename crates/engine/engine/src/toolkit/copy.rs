@@ -6,9 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use digest_io::IoWrapper;
 use engine_types::{Error, Result};
-use sha2::{Digest as _, Sha256};
 
 use crate::archive::chunks::piped;
 use crate::archive::{compression, pack, unpack};
@@ -16,6 +14,7 @@ use crate::container::user::resolve_owner;
 use crate::error::Doing;
 use crate::files::root::Root;
 use crate::files::tree::{Entry, walk};
+use crate::sha256::Sha256;
 
 /// A file, or a folder whose contents are copied. A link stands for what it leads to.
 pub struct Source {
@@ -74,17 +73,17 @@ impl Source {
 
     /// A text that changes with all that a copy keeps, but for the times. It begins as Docker's does.
     pub fn digest(sources: &[Self]) -> Result<String> {
-        let mut hasher = IoWrapper(Sha256::new());
+        let mut hasher = Sha256::default();
         let mut kind = "multi";
         for source in sources {
             let mut hash = || {
                 let top = source.root.node(&source.path)?;
                 let is_folder = top.kind().is_dir();
-                let name = source
-                    .name
-                    .clone()
-                    .filter(|_| !is_folder)
-                    .unwrap_or_default();
+                let name = if is_folder {
+                    Default::default()
+                } else {
+                    source.name.clone().unwrap_or_default()
+                };
                 walk(&top, Path::new(&name), |entry| {
                     hash_entry(entry, &mut hasher)
                 })?;
@@ -95,7 +94,7 @@ impl Source {
                 kind = if is_folder { "dir" } else { "file" };
             }
         }
-        Ok(format!("{kind}:{}", hex::encode(hasher.0.finalize())))
+        Ok(format!("{kind}:{}", hasher.hex()))
     }
 
     pub fn is_archive(&self) -> bool {
@@ -154,7 +153,7 @@ impl Source {
     }
 }
 
-fn hash_entry(entry: &Entry<'_>, hasher: &mut IoWrapper<Sha256>) -> io::Result<()> {
+fn hash_entry(entry: &Entry<'_>, hasher: &mut Sha256) -> io::Result<()> {
     let node = entry.node;
     // A folder's own mode and owner are not copied.
     if entry.depth == 0 && node.kind().is_dir() {
@@ -162,17 +161,17 @@ fn hash_entry(entry: &Entry<'_>, hasher: &mut IoWrapper<Sha256>) -> io::Result<(
     }
     let stat = &node.stat;
     let size = if node.kind().is_dir() { 0 } else { node.size() };
-    hasher.0.update(entry.path.as_os_str().as_bytes());
-    hasher.0.update(format!(
+    hasher.update(entry.path.as_os_str().as_bytes());
+    hasher.update(format!(
         "\0{} {} {} {} {size}\0",
         stat.st_mode, stat.st_uid, stat.st_gid, stat.st_rdev
     ));
     if node.kind().is_symlink() {
-        hasher.0.update(node.link_target()?.as_bytes());
+        hasher.update(node.link_target()?.as_bytes());
     } else if node.kind().is_file() {
         let mut buffer = [0; 64];
         let capabilities = node.xattr(pack::CAPABILITIES, &mut buffer);
-        hasher.0.update(format!("{capabilities:?}"));
+        hasher.update(format!("{capabilities:?}"));
         io::copy(
             &mut io::BufReader::with_capacity(64 << 10, node.content()?),
             hasher,
