@@ -68,6 +68,10 @@ impl EventQuery {
             .filter(|event| wants_history && wanted.is_in_time(event) && wanted.matches(event))
             .collect();
         let end = self.until.map(remaining);
+        // Even a timer that is due waits for the next millisecond.
+        if end == Some(Duration::ZERO) {
+            return Box::pin(stream::iter(history));
+        }
         let live = stream::unfold(live, |mut live| async {
             loop {
                 match live.recv().await {
