@@ -6,7 +6,7 @@ use encodings::{percent, printable};
 use engine_types::pontoon::{Explanation, StepState};
 
 use super::client::{format_arg, host_arg, request, wants_json};
-use super::names::{WORKLOADS, name_of};
+use super::names::{WORKLOADS, name_or_warning};
 use super::table::Table;
 
 pub fn command() -> Command {
@@ -39,8 +39,12 @@ pub fn run(matches: &ArgMatches) -> Result<bool> {
     };
     let to = matches.get_one::<String>("to").map_or("", String::as_str);
     // The first container's host and resolver may know only the name. A word that is shorter than a listed id may be an alias.
-    let name = name_of(matches, &WORKLOADS, to).ok().flatten();
-    let to = name.as_deref().filter(|_| to.len() >= 12).unwrap_or(to);
+    let name = if to.len() >= 12 {
+        name_or_warning(matches, &WORKLOADS, to)
+    } else {
+        None
+    };
+    let to = name.as_deref().unwrap_or(to);
     let mut path = format!(
         "/pontoon/explain?from={}&to={}",
         arg("from"),

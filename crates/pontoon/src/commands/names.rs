@@ -3,7 +3,7 @@
 use anyhow::Result;
 use api_client::optional;
 use clap::ArgMatches;
-use encodings::percent;
+use encodings::{percent, printable};
 use serde_json::Value;
 
 use super::client::request;
@@ -34,4 +34,14 @@ pub fn name_of(matches: &ArgMatches, kinds: &[Kind], reference: &str) -> Result<
         }
     }
     Ok(None)
+}
+
+/// Like [`name_of`], where `reference` may well be a name. A user who may not inspect objects can still use that.
+pub fn name_or_warning(matches: &ArgMatches, kinds: &[Kind], reference: &str) -> Option<String> {
+    name_of(matches, kinds, reference).unwrap_or_else(|error| {
+        let text =
+            format!("Taking {reference} for a name, because its lookup as an id failed: {error:#}");
+        eprintln!("{}", printable(&text));
+        None
+    })
 }

@@ -1,7 +1,7 @@
 //! Authorization plugins decide over each request, and learn who sent it.
 
 use crate::common::plugin::{FakeAnswer, Plugin, plugin_dir};
-use crate::common::{Shell as _, TestLab, skip_on_docker, start_daemon};
+use crate::common::{Shell as _, TestLab, binary, skip_on_docker, start_daemon};
 use serde_json::json;
 
 #[lab::test(full)]
@@ -76,6 +76,9 @@ fn authorization_plugin_decides_over_each_request() {
         h1.socket().display()
     );
     assert_eq!(h1.ok(&curl), "403");
+    // A refused lookup does not pass for an unknown id.
+    let flows = format!("{} flows --service 0123abcd", binary().display());
+    refused(&flows, "its lookup as an id failed: authorization denied");
     allow("Req", true, "");
     allow("Res", false, "not today");
     refused("docker volume ls", &denied);

@@ -8,7 +8,7 @@ use clap::{Arg, ArgAction, ArgMatches};
 use engine_types::traffic::{FlowKey, Party, Verdict};
 use ipnet::IpNet;
 
-use crate::commands::names::{Kind, NETWORKS, WORKLOADS, name_of};
+use crate::commands::names::{Kind, NETWORKS, WORKLOADS, name_or_warning};
 
 #[derive(Clone)]
 struct Ports {
@@ -80,7 +80,7 @@ fn ports(text: &str) -> Result<Ports, &'static str> {
 /// The name of each object that a flag gives by its id, by that flag and id.
 pub type Names = BTreeMap<(&'static str, String), String>;
 
-/// An id that is unknown or ambiguous stays as it is, because a flow may name what no longer exists.
+/// An unknown id stays as it is, because a flow may name what no longer exists.
 pub fn look_up_ids(matches: &ArgMatches) -> Names {
     let mut names = Names::new();
     for flag in ["network", "service", "from", "to"] {
@@ -90,7 +90,7 @@ pub fn look_up_ids(matches: &ArgMatches) -> Names {
             &WORKLOADS
         };
         for id in matches.get_many::<String>(flag).into_iter().flatten() {
-            if let Ok(Some(name)) = name_of(matches, kinds, id) {
+            if let Some(name) = name_or_warning(matches, kinds, id) {
                 names.insert((flag, id.clone()), name);
             }
         }
