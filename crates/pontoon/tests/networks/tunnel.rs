@@ -371,8 +371,10 @@ fn long_packets_in_vxlan_pass_the_device_in_one_piece() {
     for (host, number) in hosts.iter().zip(1..) {
         let (own, other) = (virtual_address(number), virtual_address(3 - number));
         create_device(host, &own.to_string(), 1458, "10.99.0.0/16");
+        // The daemon's links have this alias. Without it, the tunnel takes the link for a LAN, and sends through itself.
         host.ok(&format!(
             "ip link add vx mtu 1408 up type vxlan id 7 dstport 4789 local {own} remote {other} &&
+             ip link set vx alias pontoon &&
              ip address add 10.7.0.{number}/24 dev vx && ip address add fd07::{number}/64 dev vx nodad"
         ));
     }
