@@ -58,87 +58,87 @@ fn swarm_of_16a60e5_opens() {
     opens("16a60e5", Sharing::Swarm);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn swarm_store_of_16a60e5_opens() {
     opens("16a60e5", Sharing::SwarmStore);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn mesh_of_16a60e5_opens() {
     opens("16a60e5", Sharing::Mesh);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn cluster_store_of_16a60e5_opens() {
     opens("16a60e5", Sharing::ClusterStore);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn swarm_of_0f95895_opens() {
     opens("0f95895", Sharing::Swarm);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn swarm_store_of_0f95895_opens() {
     opens("0f95895", Sharing::SwarmStore);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn mesh_of_0f95895_opens() {
     opens("0f95895", Sharing::Mesh);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn cluster_store_of_0f95895_opens() {
     opens("0f95895", Sharing::ClusterStore);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn swarm_of_e4f13a2_opens() {
     opens("e4f13a2", Sharing::Swarm);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn anywhere_of_e4f13a2_opens() {
     opens("e4f13a2", Sharing::Anywhere);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn swarm_store_of_e4f13a2_opens() {
     opens("e4f13a2", Sharing::SwarmStore);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn mesh_of_e4f13a2_opens() {
     opens("e4f13a2", Sharing::Mesh);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn cluster_store_of_e4f13a2_opens() {
     opens("e4f13a2", Sharing::ClusterStore);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn swarm_of_be25e5f_opens() {
     opens("be25e5f", Sharing::Swarm);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn anywhere_of_be25e5f_opens() {
     opens("be25e5f", Sharing::Anywhere);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn swarm_store_of_be25e5f_opens() {
     opens("be25e5f", Sharing::SwarmStore);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn mesh_of_be25e5f_opens() {
     opens("be25e5f", Sharing::Mesh);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn cluster_store_of_be25e5f_opens() {
     opens("be25e5f", Sharing::ClusterStore);
 }
