@@ -216,7 +216,7 @@ vm-bench:
 	cargo build --locked --release -p pontoon -p bench
 	# Those among a hundred services are left out: a task of Docker's takes many seconds to start there.
 	PATH="$(CURDIR)/target/clients/peers:$$PATH" COUNT_INSTRUCTIONS=1 CPU=max MEMORY=6G SECONDS_MAX=3600 scripts/vm target/release/bench target/release/pontoon \
-		--kernel-peers --only 'address, against IPVS' --only 'mesh, against IPVS'
+		--kernel-peers --only 'address, against IPVS' --only 'mesh, against IPVS' --only flowtable
 	# A count of instructions would leave out what a wake-up of the encrypting process costs.
 	PATH="$(CURDIR)/target/clients/peers:$$PATH" CPU=max MEMORY=6G SECONDS_MAX=3600 scripts/vm target/release/bench target/release/pontoon \
 		--kernel-peers --only "the kernel's"

@@ -28,7 +28,7 @@ struct Options {
     /// Only the figures with this text in their name; can be repeated
     #[arg(long, value_name = "TEXT")]
     only: Vec<String>,
-    /// The figures that need the kernel's IPVS, ESP or WireGuard, instead of the others
+    /// The figures that need the kernel's IPVS, ESP, WireGuard or flowtables, instead of the others
     #[arg(long)]
     kernel_peers: bool,
     /// The most rounds of each figure

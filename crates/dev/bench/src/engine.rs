@@ -8,6 +8,8 @@ use lab::Host;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Engine {
     Pontoon,
+    /// Pontoon with Docker's runtime. Without systemd, it would prefer a current crun.
+    WithRunc,
     /// Pontoon with `--fast-path=off`.
     SlowPath,
     /// Pontoon with `--esp-format=docker`.

@@ -144,6 +144,8 @@ pub const MEASURES: &[Measure] = &[
     measure("overlay, requests, 100 clients", "1/s", AtLeast(1.2), 5, |w| balance::requests(w, Route::Overlay, 100)),
     measure("published port, new connections", "1/s", AtLeast(1.0), 200, web::connections),
     measure("published port, requests", "1/s", AtLeast(1.05), 200, web::requests),
+    measure("published port with a flowtable, requests", "1/s", AtLeast(1.05), 7, web::requests_with_flowtable).needs("nf_flow_table")
+        .against(&[Other::Ours("none", web::requests)]),
     measure("encrypted overlay, TCP", "Gbit/s", AtLeast(0.4), 9, encrypted::throughput)
         .against(&[Other::Ours("a plain one", |w| traffic::overlay(w, &[]))]),
     measure("encrypted overlay, round trip", "µs", AtMost(1.5), 9, encrypted::round_trip)

@@ -68,10 +68,14 @@ impl Report {
         }
     }
 
-    /// Adds a row that sums up all others. They must be times.
-    pub fn add_geometric_mean(&mut self, other: &str, aim: Aim) {
-        let logarithms = self.rows.iter().map(|row| row.ratio.median.ln());
-        let mean = (logarithms.sum::<f64>() / self.rows.len() as f64).exp();
+    /// Adds a row that sums up those with these names, if there are any. They must be times.
+    pub fn add_geometric_mean(&mut self, names: &[&str], other: &str, aim: Aim) {
+        let rows = Vec::from_iter(self.rows.iter().filter(|row| names.contains(&&*row.name)));
+        if rows.is_empty() {
+            return;
+        }
+        let logarithms = rows.iter().map(|row| row.ratio.median.ln());
+        let mean = (logarithms.sum::<f64>() / rows.len() as f64).exp();
         let row = Row::new("geometric mean", "ratio", aim, other, &[mean], &[1.0]);
         self.rows.push(row);
     }

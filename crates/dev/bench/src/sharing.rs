@@ -36,6 +36,7 @@ pub fn prepare(engine: Engine, h1: &Host) -> Result<(Vec<String>, Option<Child>)
             ];
             (flags, None)
         }
+        Engine::WithRunc => (vec!["--default-runtime=runc".into()], None),
         Engine::SlowPath => (vec!["--fast-path=off".into()], None),
         Engine::KernelEsp => (vec!["--esp-format=docker".into()], None),
         _ => (Vec::new(), None),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
+use crate::meter::Cost;
 use crate::process::Running;
 use crate::world::World;
 use crate::{meter, sharing};
@@ -38,8 +39,7 @@ pub fn connections(world: &World) -> Result<f64> {
 pub fn connections_behind_firewall(world: &World) -> Result<f64> {
     if world.web_server.get().is_none() {
         let rules = "table ip host { chain input { type filter hook input priority 0; tcp dport 1 drop; }; }";
-        let loaded = world.h1.exec(&["nft", rules])?;
-        ensure!(loaded.status == 0, "nft has failed: {}", loaded.stderr);
+        change_firewall(world, rules)?;
     }
     connections(world)
 }
@@ -50,6 +50,31 @@ pub fn requests(world: &World) -> Result<f64> {
         let clients = connect(server)?;
         (0..TURNS).try_for_each(|_| ask(&clients, b"GET / HTTP/1.1\r\nHost: web\r\n\r\n"))
     })
+}
+
+/// Like [`requests`], with a flowtable on all links of the host. Pontoon has none: this shows what one would gain.
+pub fn requests_with_flowtable(world: &World) -> Result<f64> {
+    // This starts the container, whose link is to be among them. Its CPU time does not count.
+    Cost::default().add(|| requests(world))?;
+    let links = world.h1.exec(&["ip", "-j", "link"])?.ok()?;
+    let links: Vec<serde_json::Value> = serde_json::from_str(&links)?;
+    let names = Vec::from_iter(links.iter().map(|link| link["ifname"].to_string()));
+    let rules = format!(
+        "table ip bench {{ flowtable flows {{ hook ingress priority 0; devices = {{ {} }}; }}; \
+         chain forward {{ type filter hook forward priority -1; ct status dnat flow add @flows; }}; }}",
+        names.join(", ")
+    );
+    change_firewall(world, &rules)?;
+    let rate = requests(world);
+    change_firewall(world, "delete table ip bench")?;
+    rate
+}
+
+fn change_firewall(world: &World, command: &str) -> Result<()> {
+    world.h1.exec(&["nft", command])?.ok()?;
+    // The daemon now checks its own rules, which is not to be measured.
+    std::thread::sleep(Duration::from_secs(3));
+    Ok(())
 }
 
 fn connect(server: SocketAddr) -> Result<Vec<TcpStream>> {

@@ -11,7 +11,7 @@ const SMALL_FILES: usize = 5_000;
 /// The large file has this many parts of 40 MiB.
 const LARGE_PARTS: u64 = 4;
 
-const FILES: [(&str, &str); 7] = [
+const FILES: &[(&str, &str)] = &[
     ("small.txt", "a line of text\n"),
     (
         "steps/Dockerfile",
@@ -31,9 +31,20 @@ const FILES: [(&str, &str); 7] = [
         "stack.yaml",
         "version: '3.8'\nservices:\n\
          \x20 web: {image: busybox, command: sleep 1d, init: true, configs: [page], deploy: {replicas: 2, endpoint_mode: dnsrr, update_config: {monitor: 1ms}}}\n\
-         configs: {page: {file: page.html, name: 'page${VERSION:-}'}}\n",
+         configs: {page: {file: page.html, name: '${STACK:-page}${VERSION:-}'}}\n",
     ),
     ("page.html", "winter\n"),
+    (
+        "plugin/config.json",
+        r#"{"entrypoint": ["/serve"], "env": [{"name": "DEBUG", "settable": ["value"]}],
+            "interface": {"socket": "new.sock", "types": ["docker.volumedriver/1.0"]}}"#,
+    ),
+    ("plugin/rootfs/serve", ""),
+    (
+        "ping-across",
+        "docker -H $H2 run -d --name new --network new busybox sleep 1d\n\
+         docker run --rm --network new busybox sh -c 'until ping -c 1 -W 1 new; do sleep 0.01; done'\n",
+    ),
 ];
 
 pub fn write(dir: &Path) -> Result<()> {

@@ -4,6 +4,7 @@ mod inputs;
 mod table;
 
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Parser, value_parser};
@@ -53,23 +54,43 @@ pub fn run(args: &[String]) -> Result<()> {
     let mut commands = Vec::from_iter(COMMANDS);
     if !options.only.is_empty() {
         commands.retain(|command| options.only.iter().any(|text| command.name.contains(text)));
-        ensure!(!commands.is_empty(), "no command has such a name");
     }
+    commands.retain(|command| can_run(command));
+    ensure!(
+        !commands.is_empty(),
+        "no command that can run has such a name"
+    );
 
-    let ours = Side::start(&pontoon, Engine::Pontoon)?;
+    let ours = Side::start(&pontoon, Engine::WithRunc)?;
     let theirs = Side::start(&pontoon, Engine::Docker)?;
     let mut report = Report::default();
-    for command in commands {
+    for command in &commands {
         let row = compare(command, options.rounds, &ours, &theirs).context(command.name);
         report.add(row.map(|row| vec![row]));
     }
-    report.add_geometric_mean("Docker", MEAN);
+    commands.retain(|command| command.dockers.is_none());
+    let same = Vec::from_iter(commands.iter().map(|command| command.name));
+    report.add_geometric_mean(&same, "Docker", MEAN);
     report.print(options.format, &versions::describe(&pontoon));
 
     let left = [ours.world.down(), theirs.world.down()].concat();
     report.ensure_complete()?;
     ensure!(left.is_empty(), "left behind: {}", left.join(", "));
     Ok(())
+}
+
+fn can_run(command: &Timed) -> bool {
+    let Some(program) = command.needs else {
+        return true;
+    };
+    let is_there = Command::new(program).arg("--version").output().is_ok();
+    if !is_there {
+        eprintln!(
+            "left out: {}, because {program} is not on the PATH",
+            command.name
+        );
+    }
+    is_there
 }
 
 fn compare(command: &Timed, rounds: u8, ours: &Side, theirs: &Side) -> Result<Row> {
@@ -137,9 +158,11 @@ impl Side {
             .env("DOCKER_BUILDKIT", "0")
             .env("PONTOON", &self.world.binary)
             .env("COMPOSE", lab::client("compose", "docker-compose"))
+            .env("BUILDX", lab::client("cli", "docker-buildx"))
+            .env("H2", format!("unix://{}", self.world.h2.socket().display()))
             .env("PYTHON", lab::client("python", "python"))
             .env("REGISTRY", h1.dir().join("registry"))
-            .stdout(std::process::Stdio::null());
+            .stdout(Stdio::null());
         let output = shell.output()?;
         let error = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "{line}: {error}");

@@ -5,11 +5,13 @@ pub struct Timed {
     /// Prepares a round.
     pub before: &'static str,
     pub line: &'static str,
-    /// The command for Docker, if it differs.
+    /// The command for Docker, if the row does not compare the same request. The mean leaves such rows out.
     pub dockers: Option<&'static str>,
     /// Removes what a round has left.
     pub after: &'static str,
     pub is_large: bool,
+    /// A program that has to be on the `PATH`, and that no package has.
+    pub needs: Option<&'static str>,
 }
 
 /// A command that is its own name.
@@ -25,6 +27,7 @@ const fn timed(name: &'static str, line: &'static str) -> Timed {
         dockers: None,
         after: "",
         is_large: false,
+        needs: None,
     }
 }
 
@@ -54,6 +57,13 @@ impl Timed {
             ..self
         }
     }
+
+    const fn with_buildkit(self) -> Self {
+        Self {
+            needs: Some("buildkitd"),
+            ..self.large()
+        }
+    }
 }
 
 /// Creates what all rounds share.
@@ -76,6 +86,8 @@ pub const ONCE: &str = "
     docker secret create standing small.txt
     docker config create standing small.txt
     docker volume create standing
+    STACK=kept docker stack deploy -q --detach=false --resolve-image never -c stack.yaml standing
+    docker -H $H2 info -f '{{.Swarm.NodeID}}' >h2.id
 ";
 
 const CREATE: &str = "docker create --name new --init busybox sleep 1d";
@@ -92,9 +104,41 @@ const DOWN: &str = "$COMPOSE down -v";
 /// Makes the registry forget the repository `new`, so that it takes the layers again.
 const UNPUSH: &str =
     "docker rmi 127.0.0.1:5000/new; rm -r $REGISTRY/docker/registry/v2/repositories/new";
+const PLUGIN: &str = "docker plugin create new plugin";
+const PLUGIN_RM: &str = "docker plugin rm new";
+/// A service that runs on h1, with a large volume of a new name. h2 may take it over.
+const DATABASE: &str = "
+    echo data$$ >volume
+    docker run --rm -i -v data$$:/data busybox tar -xC /data <large.tar
+    docker node update --availability pause $(cat h2.id)
+    docker service create -q --name new --init --endpoint-mode dnsrr --update-monitor 1ms --mount src=data$$,dst=/data busybox sleep 1d
+    docker node update --availability active $(cat h2.id)
+";
+const MOVE_BY_HAND: &str = "
+    docker service scale new=0
+    docker run --rm --log-driver none -v $(cat volume):/data busybox tar -cC /data . | docker -H $H2 run --rm -i -v $(cat volume):/data busybox tar -xC /data
+    docker service update -q --replicas 1 --constraint-add node.id==$(cat h2.id) new
+";
+const DATABASE_RM: &str = "
+    docker service rm new
+    for host in $DOCKER_HOST $H2; do
+        while docker -H $host ps -a | grep -q ' new[.]'; do sleep 0.1; done
+        docker -H $host volume ls -q | grep -vx standing | xargs -r docker -H $host volume rm
+    done
+";
+/// Starts the recording of flows, which Docker lacks, and causes one.
+const TRAFFIC: &str = "$PONTOON flows || true; docker exec c1 ping -c 2 c2";
+const PING_ENCRYPTED: &str =
+    "docker network create -d overlay --attachable --opt encrypted new; sh -e ping-across";
+/// Docker's networks are in the clear, even between public addresses.
+const PING_IN_THE_CLEAR: &str =
+    "docker network create -d overlay --attachable new; sh -e ping-across";
+const OVERLAY_RM: &str = "docker -H $H2 rm -f new; until docker network rm new; do sleep 0.1; done; while docker network inspect new; do sleep 0.1; done";
 
 #[rustfmt::skip] // A table: one line each.
 pub const COMMANDS: &[Timed] = &[
+    // The start of the CLI, which asks no daemon.
+    plain("docker --version").beside("docker --version"),
     // Containers.
     timed("docker create", CREATE).then(RM),
     plain("docker start new").between(CREATE, RM),
@@ -187,7 +231,13 @@ pub const COMMANDS: &[Timed] = &[
     plain("docker info"),
     plain("docker system df"),
     plain("docker events --since 1 --until 2"),
+    plain("docker system prune -f --filter label=new").between("docker create -l new busybox true", ""),
+    plain("docker login -u user -p password 127.0.0.1:5000").then("docker logout 127.0.0.1:5000"),
     plain("docker plugin ls"),
+    plain(PLUGIN).then(PLUGIN_RM),
+    plain("docker plugin inspect new").between(PLUGIN, PLUGIN_RM),
+    plain("docker plugin set new DEBUG=1").between(PLUGIN, PLUGIN_RM),
+    plain(PLUGIN_RM).between(PLUGIN, ""),
     // The swarm.
     plain("docker node ls"),
     plain("docker node inspect self"),
@@ -195,15 +245,22 @@ pub const COMMANDS: &[Timed] = &[
     timed("docker node update", "docker node update --label-add round=$$ $(docker info -f '{{.Swarm.NodeID}}')"),
     plain("docker swarm join-token worker"),
     plain("docker swarm update --task-history-limit 5"),
+    plain("docker swarm join-token --rotate worker"),
+    plain("docker swarm ca"),
     plain("docker secret create new small.txt").then("docker secret rm new"),
     plain("docker secret rm new").between("docker secret create new small.txt", ""),
     plain("docker secret ls"),
+    plain("docker secret inspect standing"),
     plain("docker config create new small.txt").then("docker config rm new"),
+    plain("docker config rm new").between("docker config create new small.txt", ""),
+    plain("docker config ls"),
     plain("docker config inspect standing"),
     timed("docker service create", SERVICE).then(SERVICE_RM).large(),
     plain("docker service update -q --force new").between(SERVICE, SERVICE_RM).large(),
     plain("docker service scale new=6").between(SERVICE, SERVICE_RM).large(),
     timed("docker service create, a job", "docker service create -q --name new --mode replicated-job busybox true").then(SERVICE_RM).large(),
+    plain("docker service rollback -q new").between("docker service create -q --name new --init --endpoint-mode dnsrr --update-monitor 1ms --rollback-monitor 1ms busybox sleep 1d; docker service update -q --env-add A=1 new", SERVICE_RM).large(),
+    plain("docker service rm new").between(SERVICE, "while docker ps -a | grep -q ' new[.]'; do sleep 0.1; done").large(),
     plain("docker service ls"),
     plain("docker service ps standing"),
     plain("docker service inspect standing"),
@@ -212,7 +269,20 @@ pub const COMMANDS: &[Timed] = &[
     timed("docker stack deploy, a changed config", "echo $$ >page.html; docker stack deploy -q --detach=false --resolve-image never -c stack.yaml new")
         .beside("echo $$ >page.html; VERSION=2 docker stack deploy -q --detach=false --resolve-image never -c stack.yaml new").between(STACK, STACK_RM).large(),
     plain("docker stack rm --detach=false new").between(STACK, "while docker network inspect new_default; do sleep 0.1; done").large(),
+    plain("docker stack ls"),
+    plain("docker stack ps standing"),
+    plain("docker stack services standing"),
+    // What only Pontoon does, beside the nearest that Docker's users can do.
+    timed("pontoon swarm move, a large volume", "$PONTOON swarm move --to $(cat h2.id) new").beside(MOVE_BY_HAND).between(DATABASE, DATABASE_RM).large(),
+    timed("a scheduled job, run now", "docker service update -q --force new")
+        .between("docker service create -q --name new --mode replicated-job --label 'pontoon.schedule=0 0 1 1 *' busybox true", SERVICE_RM).large(),
+    timed("a new encrypted network, up to its first ping", PING_ENCRYPTED).beside(PING_IN_THE_CLEAR).then(OVERLAY_RM).large(),
     // Other clients.
+    timed("buildx, a few steps", "$BUILDX build --no-cache -t new steps").between("$BUILDX du", RMI).with_buildkit(),
+    timed("buildx, all cached", "$BUILDX build -t new steps").between("$BUILDX build -t new steps", RMI).with_buildkit(),
+    timed("buildx, all cached, after a pause", "$BUILDX build -t new steps").between("$BUILDX build -t new steps; sleep 25", RMI).with_buildkit(),
+    timed("buildx, COPY of many files", "$BUILDX build -t new many").between("$BUILDX prune -af", RMI).with_buildkit(),
+    timed("buildx, COPY of a large file", "$BUILDX build -t new large").between("$BUILDX prune -af", RMI).with_buildkit(),
     timed("compose up", UP).then(DOWN).large(),
     timed("compose up, no change", UP).between(UP, DOWN).large(),
     timed("compose restart", "$COMPOSE restart").between(UP, DOWN).large(),
@@ -221,10 +291,29 @@ pub const COMMANDS: &[Timed] = &[
     timed("docker-py, 10 runs", "$PYTHON -c 'import docker; c = docker.from_env(); [c.containers.run(\"busybox\", \"true\", remove=True) for _ in range(10)]'").large(),
     timed("docker-py, 100 lists", "$PYTHON -c 'import docker; c = docker.from_env(); [c.containers.list() for _ in range(100)]'").large(),
     timed("docker-py, build", "$PYTHON -c 'import docker; docker.from_env().images.build(path=\"steps\", tag=\"new\", rm=True, nocache=True)'").then(RMI).large(),
-    // Pontoon's listings, beside the nearest of Docker's.
+    // Pontoon's other commands, beside the nearest of Docker's.
     timed("pontoon ps", "$PONTOON ps").beside("docker ps"),
     timed("pontoon network ls", "$PONTOON network ls").beside("docker network ls"),
     timed("pontoon swarm volumes", "$PONTOON swarm volumes").beside("docker volume ls"),
     timed("pontoon swarm schedules", "$PONTOON swarm schedules").beside("docker service ls"),
     timed("pontoon swarm changes", "$PONTOON swarm changes standing").beside("docker service inspect standing"),
+    timed("pontoon node ls", "$PONTOON node ls").beside("docker node ls"),
+    timed("pontoon swarm anywhere", "$PONTOON swarm anywhere").beside("docker info"),
+    timed("pontoon swarm encryption", "$PONTOON swarm encryption").beside("docker info"),
+    timed("pontoon swarm ipv6-clients", "$PONTOON swarm ipv6-clients").beside("docker info"),
+    timed("pontoon swarm token create", "$PONTOON swarm token create").beside("docker swarm join-token --rotate worker"),
+    timed("pontoon swarm token ls", "$PONTOON swarm token ls").beside("docker swarm join-token worker"),
+    timed("pontoon network create", "$PONTOON network create new").beside("docker network create -d overlay --attachable new").then(OVERLAY_RM),
+    timed("pontoon network rm", "$PONTOON network rm new").beside("docker network rm new")
+        .between("docker network create -d overlay --attachable new", "while docker network inspect new; do sleep 0.1; done"),
+    timed("pontoon network expose and hide", "$PONTOON network expose att; $PONTOON network hide att")
+        .beside("docker network connect att full; docker network disconnect att full"),
+    timed("pontoon attach and detach", "$PONTOON attach c1 br1 192.168.77.7/24; $PONTOON detach c1 br1")
+        .beside("docker network connect bridge c1; docker network disconnect bridge c1"),
+    timed("pontoon network explain", "$PONTOON network explain c1 c2").beside("docker exec c1 ping -c 1 c2; docker network inspect -v att"),
+    timed("pontoon drift", "$PONTOON drift").beside("docker network inspect -v att"),
+    timed("pontoon policy ls", "$PONTOON policy ls").beside("docker service ls"),
+    // Last: networks are recorded from then on.
+    timed("pontoon flows", "$PONTOON flows").between(TRAFFIC, "").beside("docker network inspect -v att"),
+    timed("pontoon policy suggest", "$PONTOON policy suggest").between(TRAFFIC, "").beside("docker network inspect -v att"),
 ];
