@@ -66,7 +66,11 @@ pub fn merge(reports: impl IntoIterator<Item = Traffic>) -> Traffic {
             &key.to.address
         };
         let is_allowed_client = key.seen_by == Side::Client && key.verdict == Verdict::Allowed;
-        let servers = at_servers.get(&same(key, to)).filter(|_| is_allowed_client);
+        let servers = if is_allowed_client {
+            at_servers.get(&same(key, to))
+        } else {
+            None
+        };
         is_kept.push(servers.is_none());
         let idle = totals.idle_seconds;
         if let Some(servers) = servers

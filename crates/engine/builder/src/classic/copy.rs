@@ -50,11 +50,12 @@ impl Build {
         }
         let mode = flag("chmod")?;
         let from = flag("from")?;
-        let Some(target) = paths.pop().filter(|_| !paths.is_empty()) else {
+        if paths.len() < 2 {
             return Err(Error::invalid(
                 "it takes at least a source and a destination",
             ));
-        };
+        }
+        let target = paths.remove(paths.len() - 1);
 
         // The layers of an image stay for as long as it is open.
         let image = match &from {

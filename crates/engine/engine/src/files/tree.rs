@@ -136,7 +136,10 @@ pub fn size(folder: &Path) -> u64 {
             continue;
         };
         let length = *length + name.len() + 1;
-        let Some(folder) = names.folder().ok().filter(|_| length <= MAX_PATH) else {
+        if length > MAX_PATH {
+            continue;
+        }
+        let Ok(folder) = names.folder() else {
             continue;
         };
         let Ok(stat) = statat(folder, &name, AtFlags::SYMLINK_NOFOLLOW) else {

@@ -247,7 +247,9 @@ impl Archive<'_> {
                 continue;
             }
             match self.files.get(layer) {
-                Some(File::Bytes(bytes)) => drop(self.layers.add(bytes.as_slice(), Some(diff_id))?),
+                Some(File::Bytes(bytes)) => {
+                    self.layers.add(bytes.as_slice(), Some(diff_id))?;
+                }
                 Some(File::Layer(found)) => check_diff_id(diff_id, &found.clone()?)?,
                 _ => return Err(missing(layer)),
             }

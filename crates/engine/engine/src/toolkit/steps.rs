@@ -128,7 +128,11 @@ impl ImageStore {
                 return Ok(Some(source.id.clone()));
             }
             let entry = &file.history[base.history.len()];
-            let layer = more_layers.first().filter(|_| !entry.empty_layer);
+            let layer = if entry.empty_layer {
+                None
+            } else {
+                more_layers.first()
+            };
             let created = entry.created.clone().unwrap_or_default();
             // Other builds have not chosen to trust this image, so they must not find the step.
             let key = format!("from {}", source.id);
