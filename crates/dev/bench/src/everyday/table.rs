@@ -137,7 +137,7 @@ const OVERLAY_RM: &str = "docker -H $H2 rm -f new; until docker network rm new; 
 
 #[rustfmt::skip] // A table: one line each.
 pub const COMMANDS: &[Timed] = &[
-    // The start of the CLI, which asks no daemon.
+    // The start of the CLI, which asks no daemon. `beside` keeps it out of the mean.
     plain("docker --version").beside("docker --version"),
     // Containers.
     timed("docker create", CREATE).then(RM),
