@@ -1,4 +1,4 @@
-//! The functions that `make fuzz` calls with random input, and the tests with the committed corpus.
+//! The functions that `make test-all PARTS=fuzz` calls with random input, and the tests with the committed corpus.
 //!
 //! Only this crate turns on the other crates' feature `fuzzing`, which exports their private parsers.
 #![allow(

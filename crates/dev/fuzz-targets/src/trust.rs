@@ -6,7 +6,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier as _;
 
 /// A CA that has the name of the corpus's root, and has signed nothing but itself.
-const UNUSED_CA: &[u8] = include_bytes!("../../../../fuzz/corpus/trust_chain/impostor");
+const UNUSED_CA: &[u8] = include_bytes!("unused_ca.der");
 const SEPARATOR: &[u8] = b"\n--\n";
 /// A time in 2033, at which the corpus's certificates are valid.
 const NOW: Duration = Duration::from_secs(2_000_000_000);

@@ -1,22 +1,34 @@
 //! Replays the committed corpus of each fuzz target.
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-use std::{fs, path::Path};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
 
-/// Calls `run` with every file in `fuzz/corpus/<target>`.
+use flate2::read::GzDecoder;
+
+/// Returns the inputs in `fuzz/corpus/<target>.tar.gz`, by name.
+fn corpus(target: &str) -> BTreeMap<String, Vec<u8>> {
+    let path = format!("../../../fuzz/corpus/{target}.tar.gz");
+    let file = File::open(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
+    let mut archive = tar::Archive::new(GzDecoder::new(file));
+    let mut inputs = BTreeMap::new();
+    for entry in archive.entries().unwrap() {
+        let mut entry = entry.unwrap();
+        let mut input = Vec::new();
+        entry.read_to_end(&mut input).unwrap();
+        inputs.insert(entry.path().unwrap().display().to_string(), input);
+    }
+    inputs
+}
+
 fn replay(target: &str, run: fn(&[u8])) {
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../../fuzz/corpus")
-        .join(target);
-    let mut files: Vec<_> = fs::read_dir(&corpus)
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .collect();
-    files.sort();
-    assert!(!files.is_empty(), "{} is empty", corpus.display());
-    for file in files {
-        println!("{}", file.display());
-        run(&fs::read(file).unwrap());
+    let inputs = corpus(target);
+    assert!(!inputs.is_empty(), "the corpus of {target} is empty");
+    for (name, input) in inputs {
+        println!("{name}");
+        run(&input);
     }
 }
 
@@ -77,7 +89,7 @@ targets! {
 /// A target that never gets past the checksum would find nothing.
 #[test]
 fn the_bolt_target_reaches_the_buckets() {
-    let file = include_bytes!("../../../../fuzz/corpus/migrate_bolt/nested-buckets");
+    let file = &corpus("migrate_bolt")["nested-buckets"];
     assert_eq!(migrate::fuzzing::bolt(file), None);
     let content = ["paged", "key", "value", "inline", "key", "value"].concat();
     let size = migrate::fuzzing::bolt(&fuzz_targets::migrate::with_checksums(file));
@@ -87,8 +99,8 @@ fn the_bolt_target_reaches_the_buckets() {
 /// A target whose chains have all expired would find nothing.
 #[test]
 fn the_chain_target_reaches_name_constraints() {
-    let inside = include_bytes!("../../../../fuzz/corpus/trust_chain/inside");
-    let excluded = include_bytes!("../../../../fuzz/corpus/trust_chain/excluded");
+    let inside = &corpus("trust_chain")["inside"];
+    let excluded = &corpus("trust_chain")["excluded"];
     assert!(fuzz_targets::trust::leads_to_its_last(inside));
     assert!(!fuzz_targets::trust::leads_to_its_last(excluded));
 }
