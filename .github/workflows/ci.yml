@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # Each push runs the areas of `make test-full`, `make upgrade-test`, and `make test` as a newcomer does.
+        # Each push runs the areas of `make test-full`, `make test-all PARTS=upgrade`, and `make test` as a newcomer does.
         area: >-
           ${{ fromJSON(github.event_name == 'schedule' && '["all"]' ||
           '["quick", "upgrade", "lints", "crates", "vm", "clients", "engine", "failures", "histories", "host", "ingress",
@@ -53,7 +53,7 @@ jobs:
         env:
           STORAGE_DRIVER: vfs
         run: |
-          scripts/setup image
+          scripts/setup dist
           digest=$(grep -om1 'sha256:[0-9a-f]\{64\}' crates/engine/builder/src/buildkit/process.rs)
           container=$(buildah from "docker://moby/buildkit@$digest")
           install "$(buildah mount "$container")/usr/bin/buildkitd" /usr/local/bin/
@@ -63,7 +63,7 @@ jobs:
         run: |
           case $PART in
           quick) make test ;;
-          upgrade) make upgrade-test ;;
+          upgrade) make test-all PARTS=upgrade ;;
           all) make test-all ;;
           *) make test-full "AREA=$PART" ;;
           esac
