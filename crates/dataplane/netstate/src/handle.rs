@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use rustix::event::EventfdFlags;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 use crate::bpf::FastPath;
 use crate::conntrack::delete::ConntrackFilter;
@@ -158,6 +158,12 @@ impl NetState {
             // This fails if the reconciler has ended, which the caller's next call shows.
             let _ = changes.changed().await;
         }
+    }
+
+    /// Has `changed` notified whenever the [`crate::OutsideRoutes`] of a self-managed namespace may have changed.
+    pub async fn watch_outside_routes(&self, changed: Arc<Notify>) -> Result<(), Error> {
+        self.call(|reconciler| reconciler.outside_routes_changed = changed)
+            .await
     }
 
     /// Removes all rows of an owner.

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use crate::announcement::announce_for;
 use crate::conntrack::delete::ConntrackFilter;
@@ -33,6 +34,10 @@ pub trait KernelNetwork: Send + Sync + 'static {
     /// See [`NetState::next_firewall_change`].
     async fn next_firewall_change(&self) {
         std::future::pending().await
+    }
+    /// See [`NetState::watch_outside_routes`].
+    async fn watch_outside_routes(&self, _changed: Arc<Notify>) -> Result<(), Error> {
+        Ok(())
     }
     fn has_socket_balancing(&self) -> bool;
     fn has_egress_chains(&self) -> bool;
@@ -84,6 +89,9 @@ impl KernelNetwork for NetState {
     }
     async fn next_firewall_change(&self) {
         Self::next_firewall_change(self).await;
+    }
+    async fn watch_outside_routes(&self, changed: Arc<Notify>) -> Result<(), Error> {
+        Self::watch_outside_routes(self, changed).await
     }
     fn has_socket_balancing(&self) -> bool {
         Self::has_socket_balancing(self)

@@ -89,6 +89,7 @@ mod netns;
 mod nftables;
 mod observe;
 mod open_connections;
+mod outside_routes;
 mod own_address;
 mod path_mtu;
 mod preview;
@@ -134,6 +135,7 @@ pub use nftables::forward_filters::{HostFilters, dropping_forward_chains};
 pub use nftables::input_firewall::InputFirewall;
 pub use nftables::owned::OwnedTable;
 pub use nftables::trace::Trace;
+pub use outside_routes::{OutsideRoute, OutsideRoutes};
 pub use own_address::{ADDRESS_CHECK, address_change, has_address};
 pub use path_mtu::flush_path_mtus;
 pub use preview::{host_tables, preview};
@@ -143,7 +145,7 @@ pub use report::{
     Comparison, Difference, FastPathUse, Fault, FoundLink, PROBE_TOS, RecentTraffic, SeenFlow,
     SeenFlows, Stats, Traffic,
 };
-pub use route_lookup::{ChosenRoute, has_foreign_rules, route_to};
+pub use route_lookup::{ChosenRoute, route_to};
 pub use row::{
     BalancePolicy, BridgePort, EspKey, EspPolicy, FilterMode, FilteredEndpoint, IpvlanFlag,
     IpvlanMode, Link, LinkKind, Mac, MacvlanMode, Nexthop, NexthopGroup, Ns, Parent, PolicyFilter,

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use rustix::io::Errno;
 
 use crate::netlink::{Protocol, Socket};
-use crate::rtnetlink::{link, route, rule};
+use crate::rtnetlink::{link, route};
 
 /// The errors of a missing route, and of the types `unreachable`, `prohibit` and `blackhole`.
 const NO_ROUTE: [Errno; 4] = [
@@ -50,11 +50,4 @@ pub fn route_to(address: IpAddr) -> io::Result<Option<ChosenRoute>> {
         link,
         is_direct,
     }))
-}
-
-/// Whether somebody else has added a routing rule.
-pub fn has_foreign_rules() -> io::Result<bool> {
-    let rules = Socket::open(Protocol::Route)?.dump(rule::dump());
-    let rules = rules.map_err(|nack| nack.errno)?;
-    Ok(rules.iter().any(|(_, body)| rule::is_foreign(body)))
 }

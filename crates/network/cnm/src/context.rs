@@ -76,6 +76,8 @@ pub(crate) struct Context {
     pub changed_names: Backlog<BTreeSet<String>>,
     /// The swarm's nodes, or plugins that have to know them, have changed.
     pub nodes_changed: Arc<Notify>,
+    /// A sandbox, the names on a network, or the routes of a self-managed container have changed.
+    pub self_managed_changed: Arc<Notify>,
     /// The rows of legacy links that the kernel has. Locked while they change.
     pub link_rows: tokio::sync::Mutex<Vec<Row>>,
     /// The ports that the port relay serves, by container. `None` until it has been told. Locked while they change.
@@ -95,6 +97,7 @@ impl Drop for Context {
     fn drop(&mut self) {
         self.changed_names.added.notify_one();
         self.nodes_changed.notify_one();
+        self.self_managed_changed.notify_one();
         self.refused.added.notify_one();
         self.policies.needed.notify_one();
     }
@@ -132,6 +135,7 @@ impl Context {
             refused: Backlog::default(),
             changed_names: Backlog::default(),
             nodes_changed: Arc::default(),
+            self_managed_changed: Arc::default(),
             link_rows: tokio::sync::Mutex::default(),
             relayed_ports: tokio::sync::Mutex::default(),
             relay_filter: Mutex::default(),

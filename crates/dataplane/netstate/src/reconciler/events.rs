@@ -9,6 +9,7 @@ use crate::host_firewall::Keeper;
 use crate::kernel::Kernel;
 use crate::netlink::wire;
 use crate::nftables::{inspection, read};
+use crate::outside_routes;
 use crate::row::key::{Item, Key, NftItem};
 use crate::row::nft::Table;
 use crate::row::{Ns, Route, Row};
@@ -32,6 +33,7 @@ impl Reconciler {
             host_firewall,
             host_filters,
             foreign_tables_changed,
+            outside_routes_changed,
             ..
         } = self;
         let (mut routes_changed, mut differing) = (false, BTreeSet::new());
@@ -41,6 +43,9 @@ impl Reconciler {
             };
             for raw in wire::messages(datagram) {
                 routes_changed |= ns == Ns::Host && may_change_routes(&raw);
+                if outside_routes::may_change(&raw) && desired.is_self_managed(&ns) {
+                    outside_routes_changed.notify_one();
+                }
                 mark_dirty(kernel, desired, &ns, raw, dirty, &mut differing);
             }
         });
@@ -83,6 +88,7 @@ impl Reconciler {
             tracing::debug!("kernel notifications were lost: comparing all namespaces");
             self.host_firewall.iter().for_each(Keeper::look_soon);
             self.host_filters = None;
+            self.outside_routes_changed.notify_one();
             for ns in self.desired.namespaces() {
                 self.dirty.insert(ns, Dirty::all_declared());
             }

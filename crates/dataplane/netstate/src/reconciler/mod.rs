@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 use crate::apply::{Mode, Outcome};
 use crate::bpf::Balancer;
@@ -139,6 +139,8 @@ pub struct Reconciler {
     host_filters: Option<HostFilters>,
     host_routes_changed: watch::Sender<()>,
     foreign_tables_changed: watch::Sender<()>,
+    /// See [`crate::NetState::watch_outside_routes`].
+    pub outside_routes_changed: Arc<Notify>,
     rtnetlink_monitor: Monitor,
     nftables_monitor: Monitor,
     dirty: BTreeMap<Ns, Dirty>,
@@ -203,6 +205,7 @@ impl Reconciler {
             host_filters: None,
             host_routes_changed: watch::Sender::new(()),
             foreign_tables_changed: watch::Sender::new(()),
+            outside_routes_changed: Arc::default(),
             rtnetlink_monitor: listen(Protocol::Route, ROUTE_GROUPS)?,
             nftables_monitor: listen(Protocol::Netfilter, NFTABLES_GROUP)?,
             dirty: BTreeMap::new(),

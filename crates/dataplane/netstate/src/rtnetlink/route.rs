@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::common::{AF_INET, AF_INET6, ObservedEntry, PROTOCOL, family};
 use crate::netlink::wire::{self, Msg, attrs, ip_bytes};
@@ -23,6 +23,9 @@ const RTA_TABLE: u16 = 15;
 const RTA_VIA: u16 = 18;
 const RTA_PREF: u16 = 20;
 const RTA_NH_ID: u16 = 30;
+
+const HIGH_PREFERENCE: u8 = 1;
+const LOW_PREFERENCE: u8 = 3;
 
 const RTN_UNICAST: u8 = 1;
 const RTN_LOCAL: u8 = 2;
@@ -59,9 +62,8 @@ pub fn via_link(route: &Route, index: u32, kind: u16, flags: u16) -> Msg {
 
 /// Adds an IPv6 default route in front of an advertised one, which stays for the time after it.
 pub fn add_preferred(route: &Route, index: u32) -> Msg {
-    const HIGH: u8 = 1;
     let mut msg = via_link(route, index, RTM_NEWROUTE, wire::CREATE);
-    msg.u8(RTA_PREF, HIGH);
+    msg.u8(RTA_PREF, HIGH_PREFERENCE);
     msg
 }
 
@@ -253,6 +255,44 @@ pub fn dump_family(dst: &IpNet) -> Msg {
     let mut fixed = [0; RTMSG];
     fixed[0] = family(dst.addr());
     Msg::new(RTM_GETROUTE, 0, &fixed)
+}
+
+/// Requests everybody's routes.
+pub fn dump_all() -> Msg {
+    dump_protocol(libc::RTPROT_UNSPEC)
+}
+
+/// Returns the destination of a route in the main table that covers much of the internet. Private ranges are narrower.
+pub fn outside_destination(body: &[u8]) -> Option<IpNet> {
+    const WIDEST_PRIVATE_PREFIX: u8 = 7;
+    let [family, prefix, _, _, table, ..] = *body.first_chunk::<RTMSG>()?;
+    let default = match family {
+        AF_INET => IpNet::V4(Ipv4Net::default()),
+        AF_INET6 => IpNet::V6(Ipv6Net::default()),
+        _ => return None,
+    };
+    let dst = destination(body).unwrap_or(default);
+    // No client has a multicast address, or one of the reserved ones above those.
+    let has_clients = !matches!(dst.addr(), IpAddr::V4(ip) if ip.octets()[0] >= 224);
+    (u32::from(table) == MAIN_TABLE && prefix < WIDEST_PRIVATE_PREFIX && has_clients).then_some(dst)
+}
+
+/// Returns the link on which a route sends packets.
+pub fn link_index(body: &[u8]) -> Option<u32> {
+    let index = wire::u32_at(wire::attr(body.get(RTMSG..)?, RTA_OIF)?, 0)?;
+    (body.get(7) == Some(&RTN_UNICAST)).then_some(index)
+}
+
+/// Returns a route's metric, and then 0 to 2 for IPv6's preferences from high to low.
+pub fn rank(body: &[u8]) -> (u32, u8) {
+    let attr = |kind| wire::attr(body.get(RTMSG..)?, kind);
+    let metric = attr(RTA_PRIORITY).and_then(|value| wire::u32_at(value, 0));
+    let preference = match attr(RTA_PREF) {
+        Some([HIGH_PREFERENCE]) => 0,
+        Some([LOW_PREFERENCE]) => 2,
+        _ => 1,
+    };
+    (metric.unwrap_or(0), preference)
 }
 
 /// Requests the IPv6 route cache, which holds what the kernel learned about single destinations, such as path MTUs.

@@ -69,7 +69,7 @@ impl Controller {
                            opening_command,
                        }| {
             format!(
-                "{place} firewall closes port {port} to strangers. To open it, {run}: {opening_command}"
+                "{place} firewall closes port {port} to unknown clients. To open it, {run}: {opening_command}"
             )
         };
         closed.into_iter().map(warning).collect()

@@ -157,9 +157,10 @@ async fn remove_predecessor(context: &Context, shared: &SharedNetwork) -> Result
         return Ok(());
     };
     match remove_local(context, &former.id).await {
-        Err(error) if error.kind != ErrorKind::NotFound => {
-            Err(error.context(format!("cannot replace the former network {}", former.name)))
-        }
+        Err(error) if error.kind != ErrorKind::NotFound => Err(error.context(format!(
+            "cannot replace the previous network {}",
+            former.name
+        ))),
         _ => Ok(()),
     }
 }

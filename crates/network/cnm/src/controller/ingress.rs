@@ -57,7 +57,7 @@ impl Controller {
             if let Some((former, _)) = &present
                 && let Err(error) = self.forget_shared_network(former).await
             {
-                tracing::debug!(network = former, %error, "cannot forget the former ingress network");
+                tracing::debug!(network = former, %error, "cannot forget the previous ingress network");
             }
         }
         if let Some((network, own)) = ingress {

@@ -35,6 +35,7 @@ pub(super) async fn update_names(context: &Context, networks: &[String]) -> bool
         .iter()
         .for_each(|n| context.state().refresh_zone(n));
     tell_resolvers(context).await;
+    context.self_managed_changed.notify_one();
     updated
 }
 

@@ -83,6 +83,7 @@ async fn declare_rows(context: &Context, living: &[Sandbox]) {
     }
     update_services(context, &networks).await;
     context.is_restored.send_replace(true);
+    context.self_managed_changed.notify_one();
 }
 
 /// On errors a sandbox stays as it is in the kernel: its packets are still forwarded.

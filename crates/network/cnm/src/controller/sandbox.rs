@@ -37,9 +37,9 @@ impl Controller {
         let container = spec.container_id.clone();
         let _lock = context.lock_sandbox(&container).await;
         if context.state().sandboxes.contains_key(&container) {
-            tracing::info!(container, "removing a former sandbox of the container");
+            tracing::info!(container, "removing a previous sandbox of the container");
             for error in remove_sandbox(context, &container).await {
-                tracing::warn!(container, %error, "error while removing a former sandbox");
+                tracing::warn!(container, %error, "error while removing a previous sandbox");
             }
         }
         if let Mode::Container(target) = &spec.mode {
@@ -335,5 +335,6 @@ pub(super) async fn amend(
     update_resolver(context, container);
     tell_resolvers(context).await;
     announce_endpoints(context, container, None);
+    context.self_managed_changed.notify_one();
     Ok(())
 }

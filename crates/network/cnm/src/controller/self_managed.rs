@@ -1,13 +1,13 @@
 //! Follows what [self-managed](crate::model::SandboxSpec::is_self_managed) containers mean for tasks.
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use engine_types::{Error, Result};
-use netstate::Ns;
+use netstate::OutsideRoutes;
 use peers::ServicePort;
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::Controller;
 use super::sandbox::amend;
@@ -15,15 +15,13 @@ use super::transition::{TransitionScope, transition};
 use crate::context::Context;
 use crate::model::{Mode, RoutedFlows, Sandbox, SandboxSpec};
 use crate::sandbox::resolver::{tell_resolvers, update_resolver};
+use crate::service::return_path::{ReturnPath, ReturnPaths};
 use crate::state::State;
 use crate::store::{SANDBOXES, warn_if_delayed};
 
-const INTERVAL: Duration = Duration::from_secs(1);
-/// They stand for clients on the internet. Nothing is sent to them. Addresses for documentation would not do, because users discard those.
-const STRANGERS: [IpAddr; 2] = [
-    IpAddr::V4(Ipv4Addr::new(11, 0, 0, 1)),
-    IpAddr::V6(Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 1)),
-];
+/// The least time between two passes. It limits their cost while containers start, or while one keeps changing its routes.
+const PAUSE: Duration = Duration::from_millis(100);
+const RETRY: Duration = Duration::from_secs(1);
 /// The sysctls of [`RoutedFlows::Marked`].
 const MARKING: [&str; 3] = [
     "net/ipv4/tcp_fwmark_accept",
@@ -103,9 +101,9 @@ async fn change_spec(
     let Some(mut sandbox) = context.state().sandboxes.get(container).cloned() else {
         return Ok(());
     };
-    let former = sandbox.spec.clone();
+    let previous = sandbox.spec.clone();
     change(&mut sandbox.spec);
-    if sandbox.spec == former {
+    if sandbox.spec == previous {
         return Ok(());
     }
     let networks = sandbox.endpoints.iter().map(|e| e.network.clone());
@@ -117,48 +115,73 @@ async fn change_spec(
     transition(context, scope, |_, _| Ok(Some(sandbox))).await
 }
 
-/// Ends when the context is dropped.
-pub(super) async fn follow_self_managed(context: Weak<Context>) {
-    let mut rerouted = BTreeSet::new();
+/// Makes a pass after each change of sandboxes, names or a self-managed container's routes. Ends when the context is dropped.
+pub(super) async fn follow_self_managed(context: Weak<Context>, changed: Arc<Notify>) {
+    let mut paths = ReturnPaths::default();
+    let mut timeout = None;
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        match timeout {
+            Some(at) => drop(tokio::time::timeout_at(at, changed.notified()).await),
+            None => changed.notified().await,
+        }
         let Some(context) = context.upgrade() else {
             return;
         };
         if !*context.is_restored.borrow() {
             continue;
         }
-        let tasks = context.state().tasks_with_new_routed_clients();
-        for task in tasks {
-            let changed = change_spec(&context, &task, |spec| {
-                if spec.routed_flows == RoutedFlows::Marked {
-                    spec.routed_flows = RoutedFlows::MarkedAndTracked;
-                }
-            });
-            if let Err(error) = changed.await {
-                tracing::warn!(task, %error, "cannot keep a task's routed connections apart from its direct ones");
-            }
+        let tracked = track_routed_flows(&context).await;
+        let followed = follow_return_paths(&context, &mut paths).await;
+        timeout = paths.poll_timeout();
+        if !tracked || !followed {
+            timeout = timeout.or(Some(Instant::now() + RETRY));
         }
-        // A route may be missing for a moment, as during a connect. So it takes two looks.
-        let before = std::mem::take(&mut rerouted);
-        let routes = return_routes(&context.state());
-        for route in routes {
-            if is_replaced(&context, &route).await {
-                rerouted.insert(route.task);
-            }
-        }
-        for task in rerouted.intersection(&before) {
-            masquerade(&context, task).await;
-        }
+        drop(context);
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// The default route on which a task's answers to the routing mesh's clients depend.
-struct ReturnRoute {
-    task: String,
-    ns: Ns,
-    stranger: IpAddr,
-    link: String,
+/// Turns conntrack on in the tasks that have got a self-managed client. Returns false if that has failed for one.
+async fn track_routed_flows(context: &Context) -> bool {
+    let tasks = context.state().tasks_with_new_routed_clients();
+    let mut is_done = true;
+    for task in tasks {
+        let changed = change_spec(context, &task, |spec| {
+            if spec.routed_flows == RoutedFlows::Marked {
+                spec.routed_flows = RoutedFlows::MarkedAndTracked;
+            }
+        });
+        if let Err(error) = changed.await {
+            tracing::warn!(task, %error, "cannot keep a task's routed connections apart from its direct ones");
+            is_done = false;
+        }
+    }
+    is_done
+}
+
+/// Masquerades the clients of tasks whose answers are lost. Returns false if it could not read the routes of one.
+async fn follow_return_paths(context: &Context, paths: &mut ReturnPaths) -> bool {
+    let tasks: Vec<String> = {
+        let state = context.state();
+        let sandboxes = state.sandboxes.values();
+        let watched = sandboxes.filter(|sandbox| !return_links(&state, sandbox).is_empty());
+        watched.map(|s| s.spec.container_id.clone()).collect()
+    };
+    let mut found = Vec::new();
+    let mut is_done = true;
+    for task in tasks {
+        match read_return_path(context, &task).await {
+            Ok(path) => found.push((task, path)),
+            Err(error) => {
+                tracing::debug!(task, %error, "cannot read the routes of a task");
+                is_done = false;
+            }
+        }
+    }
+    for task in paths.handle_input(Instant::now(), found) {
+        masquerade(context, &task).await;
+    }
+    is_done
 }
 
 /// The connections of a port with PROXY headers come from the ingress network anyway.
@@ -166,38 +189,41 @@ fn shows_client(port: &ServicePort) -> bool {
     !port.masquerade && port.proxy.is_none()
 }
 
-fn return_routes(state: &State) -> Vec<ReturnRoute> {
-    let mut routes = Vec::new();
-    for sandbox in state.sandboxes.values().filter(|s| s.spec.is_self_managed) {
-        let published = sandbox.endpoints.iter().filter(|endpoint| {
-            let mut ports = endpoint.service.iter().flat_map(|s| &s.ingress_ports);
-            ports.any(shows_client)
-        });
-        for own in published.flat_map(|endpoint| endpoint.ips()) {
-            if sandbox.active
-                && let Some((gateway, _)) = state.gateway_of(sandbox, own.is_ipv6())
-                && let Some(ns) = sandbox.ns()
-            {
-                routes.push(ReturnRoute {
-                    task: sandbox.spec.container_id.clone(),
-                    ns,
-                    stranger: STRANGERS[usize::from(own.is_ipv6())],
-                    link: gateway.ifname.clone(),
-                });
-            }
+/// Returns the links on which a self-managed task's answers to outside clients have to leave, and for each whether they are IPv6.
+fn return_links(state: &State, sandbox: &Sandbox) -> Vec<(String, bool)> {
+    if !sandbox.spec.is_self_managed || !sandbox.active {
+        return Vec::new();
+    }
+    let published = sandbox.endpoints.iter().filter(|endpoint| {
+        let mut ports = endpoint.service.iter().flat_map(|s| &s.ingress_ports);
+        ports.any(shows_client)
+    });
+    let mut links = Vec::new();
+    for own in published.flat_map(|endpoint| endpoint.ips()) {
+        if let Some((gateway, _)) = state.gateway_of(sandbox, own.is_ipv6()) {
+            links.push((gateway.ifname.clone(), own.is_ipv6()));
         }
     }
-    routes
+    links
 }
 
-/// A routing rule may lead the answers to some clients elsewhere, so any rule counts.
-async fn is_replaced(context: &Context, route: &ReturnRoute) -> bool {
-    let (stranger, link) = (route.stranger, route.link.clone());
-    let look = move || -> std::io::Result<bool> {
-        let found = netstate::route_to(stranger)?.and_then(|route| route.link);
-        Ok(found != Some(link) || netstate::has_foreign_rules()?)
+async fn read_return_path(context: &Context, task: &str) -> Result<ReturnPath> {
+    // A connect or disconnect may be moving the default route.
+    let _lock = context.lock_sandbox(task).await;
+    let (ns, links) = {
+        let state = context.state();
+        let sandbox = state.sandbox(task)?;
+        (sandbox.ns(), return_links(&state, sandbox))
     };
-    matches!(context.run_in(&route.ns, look).await, Ok(Ok(true)))
+    let Some(ns) = ns else {
+        return Ok(ReturnPath::Intact);
+    };
+    let outside = context.run_in(&ns, OutsideRoutes::read).await?;
+    let outside = outside.map_err(Error::system)?;
+    let paths = links
+        .iter()
+        .map(|(link, v6)| ReturnPath::of(&outside, link, *v6));
+    Ok(paths.max().unwrap_or(ReturnPath::Intact))
 }
 
 /// A task that sends its packets into a VPN would send its answers there too. From now on its clients come from the ingress network, as

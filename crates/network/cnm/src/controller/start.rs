@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
-use engine_types::Result;
 use engine_types::network::CreateOptions;
+use engine_types::{Error, Result};
 use ipnet::IpNet;
 use netstate::{KernelNetwork, NetState, Ns};
 use tokio::sync::mpsc;
@@ -81,7 +81,10 @@ impl Controller {
             boxed::spawn(follow_bridge_netfilter(Arc::downgrade(&context)));
         }
         if !is_plugin && !context.config.is_follower {
-            boxed::spawn(follow_self_managed(Arc::downgrade(&context)));
+            let changed = context.self_managed_changed.clone();
+            let watching = context.kernel.watch_outside_routes(changed.clone());
+            watching.await.map_err(Error::system)?;
+            boxed::spawn(follow_self_managed(Arc::downgrade(&context), changed));
             boxed::spawn(follow_forward_filters(Arc::downgrade(&context)));
         }
         // A follower needs the gate too, because it restores the published ports after a reload of the firewall.
@@ -171,7 +174,7 @@ async fn create_predefined(context: &Context) -> Result<()> {
     if let Some(stored) = stored {
         let is_current = bridge.as_ref().is_some_and(|b| has_options(&stored, b));
         if !is_current && let Err(error) = remove_local(context, &stored.id).await {
-            tracing::warn!(%error, "the default bridge keeps its former settings");
+            tracing::warn!(%error, "the default bridge keeps its previous settings");
         }
     }
     let simple = |driver: &str| CreateOptions {

@@ -210,7 +210,7 @@ async fn finish(
     if !ended.is_empty()
         && let Err(error) = context.kernel.delete_conntrack(Ns::Host, ended).await
     {
-        tracing::debug!(container, %error, "cannot delete conntrack entries of a former address or port");
+        tracing::debug!(container, %error, "cannot delete conntrack entries of a previous address or port");
     }
     for network in &scope.networks {
         let on = |sandbox: Option<&Sandbox>| sandbox?.endpoint_on(network).cloned();
@@ -246,6 +246,7 @@ async fn finish(
     update_resolver(context, container);
     tell_resolvers(context).await;
     announce_endpoints(context, container, before);
+    context.self_managed_changed.notify_one();
     let release = plugin::release_difference(context, before, after);
     let release = plugin::call_or_postpone(context, before, after, release);
     locks.released(boxed::future(release)).await;
@@ -295,7 +296,7 @@ async fn roll_back(
     update_ingress(context, &scope.networks, new_ports).await;
     let undo = async {
         if let Err(error) = plugin::change_gateway(context, container, failed.as_ref()).await {
-            tracing::warn!(container, %error, "cannot restore the former default route at its plugin");
+            tracing::warn!(container, %error, "cannot restore the previous default route at its plugin");
         }
         plugin::leave_removed(context, failed.as_ref(), before.as_ref(), true).await;
     };

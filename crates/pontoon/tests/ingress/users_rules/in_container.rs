@@ -320,3 +320,50 @@ fn a_containers_sysctl_gives_no_link_local_address_to_a_link_with_only_ipv4() {
     }
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn published_ports_follow_a_tasks_own_routes() {
+    if skip_on_docker("Docker's tasks never see their clients") {
+        return;
+    }
+    let lab = TestLab::swarm(&[1]);
+    let [host] = lab.hosts();
+    let outside = lab.outside();
+    let changes = [
+        "ip route add 0.0.0.0/1 dev lo; ip route add 128.0.0.0/1 dev lo",
+        // It diverts only a sixteenth of the clients.
+        "ip route add 192.0.0.0/4 dev lo",
+        "ip rule add from all table 7",
+        "ip route del default",
+    ];
+    let ports = 8080..8080 + changes.len();
+    for port in ports.clone() {
+        host.ok(&format!(
+            "{CREATE_SERVICE} --name s{port} --cap-add NET_ADMIN -p {port}:80 {} busybox {}",
+            mounts(&[]),
+            flows("serve")
+        ));
+    }
+    let answer = |port| reach(&outside, None, &[format!("TCP={}:{port}", host.addr)]).remove(0);
+    let sees_client = |port| answer(port).ends_with(&format!(" {}", outside.addr));
+    let change = |port, command: &str| {
+        let task = task_on(&host, &format!("s{port}"));
+        host.ok(&format!("docker exec {task} sh -ec '{command}'"));
+    };
+    for port in ports.clone() {
+        wait_until(60, "the task sees its client", || sees_client(port));
+        change(
+            port,
+            "ip route add 10.8.0.0/16 dev lo; ip route add 224.0.0.0/4 dev lo; ip route add blackhole 11.0.0.1",
+        );
+    }
+    host.kill_daemon().unwrap();
+    start_daemon(&host, &[]);
+    for (port, command) in ports.zip(changes) {
+        assert!(sees_client(port), "{port}");
+        change(port, command);
+        wait_until(10, command, || answer(port).contains(" 10.0.0."));
+    }
+    lab.without_audit("the containers' own routes drop its packets")
+        .assert_clean();
+}
