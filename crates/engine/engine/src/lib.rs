@@ -72,6 +72,7 @@ pub use container::commit::{Change, CommitOptions};
 pub use container::exec::ClaimedExec;
 pub use container::tool_files::{has_tool_files, has_tool_links};
 pub use container::wait::WaitCondition;
+pub use database::database_options;
 pub use engine::Engine;
 pub use events::Events;
 pub use files::dockers_view;

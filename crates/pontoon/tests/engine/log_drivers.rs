@@ -172,7 +172,7 @@ fn a_running_container_with_options_that_are_now_refused_keeps_its_log_and_stops
     ));
     h1.stop_daemon().unwrap();
     let file = h1.dir().join("data/engine.redb");
-    let database = disk::Database::open(&file, disk::Options::default()).unwrap();
+    let database = disk::Database::open(&file, engine::database_options()).unwrap();
     let table = disk::Table::new("containers");
     let records = database.entries(table).unwrap().json::<serde_json::Value>();
     let record = records.unwrap()[0].1.to_string();

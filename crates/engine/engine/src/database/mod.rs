@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::sync::mpsc;
 
-use disk::{Change, Database, Options, RetryingDatabase, Table};
+use disk::{Change, Database, Format, Options, RetryingDatabase, Table};
 use engine_types::{Error, Result};
 use tokio::sync::oneshot;
 
@@ -19,6 +19,19 @@ mod tests;
 
 /// The file's name in the data root.
 pub(crate) const STORE: &str = "engine.redb";
+
+/// Returns the options of that file. Its format stands for the whole data root: in format 2, logs, monitors and the directories of
+/// volumes have other names, which a daemon of format 1 would not find. The tables are the same.
+pub fn database_options() -> Options {
+    let format = Format {
+        current: 2,
+        ..Format::FIRST
+    };
+    Options {
+        format,
+        ..Options::default()
+    }
+}
 
 /// Container id to record.
 pub(crate) const CONTAINERS: Table = Table::new("containers");
@@ -79,7 +92,7 @@ pub(crate) struct Records {
 impl Records {
     /// Fails if any entry cannot be read: without its record, a container's files and processes would be removed.
     pub fn open(path: &Path) -> Result<(Self, Loaded)> {
-        let database = Database::open(path, Options::default()).map_err(Error::system)?;
+        let database = Database::open(path, database_options()).map_err(Error::system)?;
         let loaded = load(&database).map_err(Error::system)?;
         let (jobs, queue) = mpsc::channel();
         std::thread::Builder::new()

@@ -102,7 +102,7 @@ fn unreadable_entry_is_an_error_that_names_it() {
 async fn fields_of_a_newer_version_are_kept() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("engine.redb");
-    let open = || Database::open(&path, Options::default()).unwrap();
+    let open = || Database::open(&path, database_options()).unwrap();
     let newer = json!([
         {"name": "old", "state": {"checkpoint": 7}},
         {"exposed": null, "bindings": null},
@@ -126,4 +126,14 @@ async fn fields_of_a_newer_version_are_kept() {
         .remove(0);
     assert_eq!(stored[0]["name"], "new");
     assert_eq!(stored[0]["state"]["checkpoint"], 7);
+}
+
+#[tokio::test]
+async fn the_previous_release_refuses_a_file_that_this_one_has_opened() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("engine.redb");
+    drop(Database::open(&path, Options::default()).unwrap());
+    Records::open(&path).unwrap().0.close().await.unwrap();
+    let refusal = Database::open(&path, Options::default()).err().unwrap();
+    assert!(refusal.to_string().contains("format 2"), "{refusal}");
 }

@@ -163,7 +163,7 @@ fn nothing_is_removed_when_the_store_cannot_be_read() {
                 check_refused("missing").await;
 
                 std::fs::write(&path, &intact).unwrap();
-                let store = disk::Database::open(&path, disk::Options::default()).unwrap();
+                let store = disk::Database::open(&path, engine::database_options()).unwrap();
                 let table = disk::Table::new("containers");
                 store.set_json(table, &id, Some("no record")).unwrap();
                 drop(store);
