@@ -13,7 +13,7 @@ use crate::error::Doing;
 use crate::files::directory::{TempFolder, has_entries, ids_in, remove_dir, set_mode};
 use crate::files::root::Root;
 use crate::files::trash;
-use crate::sha256::Sha256;
+use crate::sha256::{Hashing, Sha256};
 
 /// Docker's limit, so that other engines can run the image, too.
 pub(crate) const MAX_LAYERS: usize = 125;
@@ -86,7 +86,7 @@ impl Layers {
     /// Adds the layer whose tar `write` writes.
     pub fn add_packed(
         &self,
-        write: impl FnOnce(&mut Hashed<'_>) -> io::Result<()> + Send,
+        write: impl FnOnce(&mut Hashing<&mut ChunkWriter>) -> io::Result<()> + Send,
     ) -> Result<String> {
         self.add_checked(None, write)
     }
@@ -105,7 +105,7 @@ impl Layers {
     fn add_checked(
         &self,
         expected: Option<&str>,
-        write: impl FnOnce(&mut Hashed<'_>) -> io::Result<()> + Send,
+        write: impl FnOnce(&mut Hashing<&mut ChunkWriter>) -> io::Result<()> + Send,
     ) -> Result<String> {
         let temporary = TempFolder::new(&self.dir, "tmp-").doing("create a layer")?;
         let diff = temporary.path().join("diff");
@@ -124,10 +124,10 @@ impl Layers {
         let mut hasher = Sha256::default();
         let unpacked = piped(
             |out| {
-                write(&mut Hashed {
-                    out,
-                    hasher: &mut hasher,
-                })
+                let mut out = Hashing::new(out);
+                let written = write(&mut out);
+                hasher = out.hasher;
+                written
             },
             |tar| {
                 unpack::unpack(tar, &root, options)
@@ -221,22 +221,4 @@ pub(crate) fn check_diff_id(expected: &str, found: &str) -> Result<()> {
         )));
     }
     Ok(())
-}
-
-/// Hashes a layer's tar on its way to the thread that unpacks it.
-pub(crate) struct Hashed<'a> {
-    out: &'a mut ChunkWriter,
-    hasher: &'a mut Sha256,
-}
-
-impl Write for Hashed<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.out.write_all(bytes)?;
-        self.hasher.update(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
-    }
 }
