@@ -4,6 +4,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod admin;
 mod beside_docker;
 mod dockers_tools;
 mod doctor;
@@ -26,4 +27,5 @@ mod packages;
 mod restarts;
 mod runtimes;
 mod server;
+mod site_upgrade;
 mod skipped_releases;

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use lab::{Host, Router};
 
+use crate::admin::Admin;
 use crate::common::anywhere::switch_on;
 use crate::common::background::{Background, PingMonitor};
 use crate::common::last_release;
@@ -14,51 +15,6 @@ use crate::common::{
 use crate::machine::{Machine, pack, run_patiently};
 
 const NODES: &str = "docker node ls --format '{{.Hostname}} {{.Status}} {{.Availability}} {{.ManagerStatus}}' | sort | xargs";
-
-/// The host on which the commands are typed.
-struct Admin(Host);
-
-impl Admin {
-    fn new(host: Host) -> Self {
-        let dir = host.dir().display().to_string();
-        host.ok(&format!(
-            "mkdir -p {dir} && ssh-keygen -qN '' -t ed25519 -f {dir}/key"
-        ));
-        Self(host)
-    }
-
-    /// Boots a server that has the user `admin`, whose shell is talkative.
-    fn boot(&self, host: &Host) -> Machine {
-        let machine = Machine::boot(host);
-        std::fs::copy(self.0.dir().join("key.pub"), machine.root().join("key.pub")).unwrap();
-        machine.ok("useradd -m -s /bin/bash admin && cd /home/admin && install -D /key.pub .ssh/authorized_keys &&
-             echo printf Welcome >.bashrc && echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin");
-        machine.use_socket("/run/pontoon.sock");
-        machine
-    }
-
-    fn line(&self, program: &Path, arguments: &str) -> String {
-        // Only a host without a daemon follows its contexts.
-        let has_daemon = self.0.socket().exists();
-        let unset = if has_daemon { "" } else { "-u DOCKER_HOST" };
-        format!(
-            "env {unset} DOCKER_CONFIG={dir}/docker XDG_STATE_HOME={dir}/state {} node {arguments} -o User=admin -o IdentityFile={dir}/key -o UserKnownHostsFile={dir}/known -o StrictHostKeyChecking=accept-new",
-            program.display(),
-            dir = self.0.dir().display()
-        )
-    }
-
-    /// Runs `pontoon node`, which has to end with `status`, and returns all its output.
-    fn node(&self, program: &Path, arguments: &str, status: i32) -> String {
-        let output = run_patiently(
-            &self.0,
-            &["sh", "-c", &(self.line(program, arguments) + " 2>&1")],
-        );
-        println!("{}", output.stdout);
-        assert_eq!(output.status, status, "{arguments}");
-        output.stdout
-    }
-}
 
 #[lab::test(full, busy)]
 fn servers_become_a_swarm_and_are_upgraded_in_order() {
@@ -119,7 +75,7 @@ fn servers_become_a_swarm_and_are_upgraded_in_order() {
     assert!(
         admin
             .node(&newer, &upgrade, 1)
-            .contains("The former program runs again")
+            .contains("The previous binary runs again")
     );
     machines[2].ok("cmp /former /proc/$(cat /run/pontoon.pid)/exe && rm /etc/systemd/system/pontoon.service.d/test.conf");
     let working = daemons();
@@ -224,7 +180,7 @@ fn a_setting_reaches_all_nodes_or_is_taken_back() {
     machines[1].ok(
         r#"printf '[Service]\nExecStartPre=sh -c "! grep -rq journald /etc/docker /etc/pontoon"' >/etc/systemd/system/pontoon.service.d/test.conf"#,
     );
-    assert!(set("log-driver=journald", 1).contains("former settings again"));
+    assert!(set("log-driver=journald", 1).contains("previous settings again"));
     assert_eq!(files(), changed.1);
     assert_eq!(drivers(), ["local"; 2]);
     assert_eq!(daemons()[0], changed.0[0]);
@@ -708,7 +664,7 @@ fn a_server_with_the_package_and_a_password_for_sudo() {
         machine
             .sh("/newer node upgrade")
             .stdout
-            .contains(".deb: name its folder with --from")
+            .contains(".deb: name its directory with --from")
     );
     pack("deb", &machine.root().join("newer"), &machine.root());
     assert!(
@@ -782,7 +738,7 @@ fn one_run_names_every_obstacle_and_asks_for_one_password() {
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn a_swarm_of_the_last_release_with_its_own_units_is_upgraded() {
     let lab = TestLab::without_daemons(&[2]);
     let admin = Admin::new(lab.outside());
