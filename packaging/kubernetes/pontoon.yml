@@ -60,7 +60,7 @@ spec:
         - {operator: Exists, effect: NoSchedule}
       initContainers:
         - name: install-cni-plugin
-          image: &image localhost/pontoon:0.6.0
+          image: &image localhost/pontoon:0.7.0
           command: [/opt/bin/install-conf, /flannel, /opt/cni/bin/flannel]
           volumeMounts:
             - {name: cni-plugin, mountPath: /opt/cni/bin}
