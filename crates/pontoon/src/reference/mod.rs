@@ -1,4 +1,4 @@
-//! Generates `docs/reference.md` from [`command_line`] and [`tables`], and checks that the
+//! Generates `docs/reference.md` from [`command_line`], [`tables`] and `metrics.md`, and checks that the
 //! committed page and the tables are complete.
 
 use std::collections::BTreeSet;
@@ -30,8 +30,8 @@ fn page() -> String {
         format!(
             "<!-- Generated from crates/pontoon/src/reference. To write it again: {REWRITE} -->"
         ),
-        "[Commands](#commands) and their flags, [options and labels](#options-and-labels), and \
-         [ports](#ports).\nFor everything else, use the `docker` command."
+        "[Commands](#commands) and their flags, [options and labels](#options-and-labels), \
+         [ports](#ports) and [metrics](#metrics).\nFor everything else, use the `docker` command."
             .into(),
         "## Commands".into(),
         table(["Command", "What it does"], index),
@@ -51,6 +51,7 @@ fn page() -> String {
             ["Mode", "Port", "Traffic", "Set with"],
             tables::PORTS.iter().map(|row| row.map(String::from)),
         ),
+        include_str!("metrics.md").trim_end().into(),
     ]);
     blocks.join("\n\n") + "\n"
 }

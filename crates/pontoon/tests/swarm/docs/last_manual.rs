@@ -45,25 +45,25 @@ fn run_page(page: &str) {
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn first_share() {
     run_share(0);
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn second_share() {
     run_share(1);
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn third_share() {
     run_share(2);
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn fourth_share() {
     run_share(3);
 }

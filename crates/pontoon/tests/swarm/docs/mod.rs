@@ -40,38 +40,50 @@ macro_rules! pages {
 }
 
 // The pages of one test share a lab. A page that changes the hosts' settings or firewall, or forms
-// a swarm, comes after those that would notice.
+// a swarm, comes after those that would notice. `PAGE#SECTION` is the rest of a page from that section on, and `PAGE` ends there.
 pages! {
-    one_host(full): "docs/volumes.md" "docs/metrics.md" "docs/registries.md" "docs/plugins.md";
-    local_networks(full): "docs/local-networks.md" "docs/attach.md" "docs/firewall.md";
+    one_host(full): "docs/volumes.md" "docs/reference.md" "docs/images.md" "docs/plugins.md";
+    networks(full): "docs/networks.md" "docs/firewall.md";
     readme(quick): "README.md" "docs/troubleshooting.md";
     anywhere(quick): "docs/anywhere.md";
-    daemon(full): "docs/daemon.md" "docs/build.md";
+    cluster_api(quick): "docs/cluster-api.md";
+    daemon(full): "docs/daemon.md";
     deploys(full): "docs/deploys.md";
-    external_store(quick): "docs/external-store.md";
-    flannel(quick): "docs/flannel-etcd.md";
-    host_on_overlay(full): "docs/host-on-overlay.md";
-    ipv6(full): "docs/ipv6.md";
-    own_network(full): "docs/own-network.md";
+    external_store(quick): "docs/mesh.md#external-store";
+    flannel(quick): "docs/flannel.md";
     mesh(quick): "docs/mesh.md";
     migrate(full): "docs/migrate.md";
-    one_engine(quick): "docs/one-engine.md";
     policies(full, busy): "docs/policies.md";
-    remote(full): "docs/remote.md";
+    remote(full): "docs/cluster-api.md#reach-tasks-on-any-node";
+    security(full): "docs/security.md";
     services(full): "docs/services.md";
-    site(full, busy): "docs/site.md";
+    site(full, busy): "docs/tutorial.md#run-a-real-site";
     swarm(full): "docs/swarm.md";
-    swarm_security(full): "docs/swarm-security.md";
     tutorial(quick): "docs/tutorial.md";
 }
+
+const SITE: &str = "docs/tutorial.md#run-a-real-site";
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
+/// Takes a page or a part of one, as in `pages!`.
 fn parse(path: &str) -> Vec<Part> {
-    let text = std::fs::read_to_string(repository().join(path)).unwrap();
-    markdown::parse(&text).unwrap_or_else(|error| panic!("{path}:{error}"))
+    let file = path.split('#').next().unwrap();
+    let text = std::fs::read_to_string(repository().join(file)).unwrap();
+    let section = PAGES
+        .iter()
+        .find_map(|page| page.strip_prefix(file)?.strip_prefix('#'));
+    let mut is_rest = false;
+    // The other part's lines stay as empty ones, so that errors have the page's line numbers.
+    let lines = text.lines().map(|line| {
+        is_rest |= line.starts_with("## ") && section == Some(&anchor(line));
+        if is_rest == (path != file) { line } else { "" }
+    });
+    let text = Vec::from_iter(lines).join("\n");
+    assert_eq!(is_rest, section.is_some(), "{file} lacks {section:?}");
+    markdown::parse(&text).unwrap_or_else(|error| panic!("{file}:{error}"))
 }
 
 #[test]
@@ -81,12 +93,12 @@ fn every_page_is_run_and_no_link_is_broken() {
         .map(|entry| format!("docs/{}", entry.unwrap().file_name().display()))
         .collect();
     pages.retain(|page| page.ends_with(".md"));
-    let index = std::fs::read_to_string(repository().join("docs/README.md")).unwrap();
+    let index = std::fs::read_to_string(repository().join("README.md")).unwrap();
+    let index = index.split_once("## Documentation").unwrap().1;
     for page in &pages {
-        let link = page.replace("docs/", "](");
         assert!(
-            page == "docs/README.md" || index.contains(&link),
-            "docs/README.md has no link to {page}"
+            index.contains(&format!("]({page})")),
+            "the README's index lacks {page}"
         );
     }
     pages.extend(["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(String::from));
@@ -154,7 +166,7 @@ fn run_pages(paths: &[&'static str]) {
     if is_docker() {
         return lab::skip("the pages are about Pontoon");
     }
-    if paths.contains(&"docs/site.md")
+    if paths.contains(&SITE)
         && let Some(reason) = missing_site_program()
     {
         return lab::skip(&reason);

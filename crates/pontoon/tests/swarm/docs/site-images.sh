@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# site-images.sh CLIENTS DIRECTORY: imports the images of docs/site.md, and uses the new DIRECTORY to assemble them.
+# site-images.sh CLIENTS DIRECTORY: imports the images of the tutorial's site, and uses the new DIRECTORY to assemble them.
 # They have the programs that scripts/setup has put into CLIENTS, and start like the official images.
 set -euo pipefail
 clients=$(realpath "$1") root=$2

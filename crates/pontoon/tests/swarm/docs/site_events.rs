@@ -1,4 +1,4 @@
-//! `make site-events`: the site of docs/site.md lives through deploys, power cuts, shortages and changes of its nodes, while a client
+//! `make test-all PARTS=site-events`: the site of the tutorial lives through deploys, power cuts, shortages and changes of its nodes, while a client
 //! writes. **After each event, the site answers again and has every entry that it has acknowledged.**
 
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use lab::Host;
 
 use super::machine::{import_site_images, missing_site_program, write_programs};
-use super::{Reader, parse};
+use super::{Reader, SITE, parse};
 use crate::common::markdown::Part;
 use crate::common::small_server::{Shortage, cut_power};
 use crate::common::swarm::{change_address, node_id, swarm_join_by_route};
@@ -18,7 +18,6 @@ use crate::common::{
     Shell as _, TestLab, skip_on_docker, start_pontoon, swarm_init, swarm_join_all, wait_until,
 };
 
-const PAGE: &str = "docs/site.md";
 const RECOVERY: Duration = Duration::from_secs(180);
 /// How long a node is cut off, frozen or short of something.
 const OUTAGE: Duration = Duration::from_secs(10);
@@ -93,11 +92,11 @@ fn set_up() -> TestLab {
     swarm_init(&hosts[0]);
     swarm_join_all(&hosts[1..], &hosts[0]);
     let mut reader = Reader {
-        path: PAGE.into(),
+        path: SITE.into(),
         lab: Some(lab),
         ..Reader::default()
     };
-    for part in parse(PAGE) {
+    for part in parse(SITE) {
         match part {
             Part::Lab(_) => {}
             // Lab hosts have their sockets at different paths.
@@ -131,14 +130,14 @@ fn the_first_year_loses_no_write_and_fails_no_request_while_the_database_runs() 
     let writer = client.clone();
     let writer = std::thread::spawn(move || write_steadily(writer, &sender));
     let mut reader = Reader {
-        path: PAGE.into(),
+        path: SITE.into(),
         lab: Some(lab),
         ..Reader::default()
     };
     let database = || manager.ok("docker service ps -q -f desired-state=running site_db");
     let is_first = |part: &Part| matches!(part, Part::Command(command) if command.text.contains("Be the first"));
     let mut acknowledged = BTreeSet::new();
-    for part in parse(PAGE).into_iter().skip_while(|part| !is_first(part)) {
+    for part in parse(SITE).into_iter().skip_while(|part| !is_first(part)) {
         let command = match part {
             Part::Command(command) => command,
             Part::File { path, text } => {
@@ -358,7 +357,7 @@ impl Site {
 }
 
 #[test]
-#[ignore = "make site-events"]
+#[ignore = "make test-all PARTS=site-events"]
 fn no_write_is_lost() {
     let lab = set_up();
     let hosts = lab.hosts();
