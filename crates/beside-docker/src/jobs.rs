@@ -1,4 +1,6 @@
 //! Carries out the machine's jobs. It decides nothing, and keeps no state of its own.
+//!
+//! After `docker network prune`, Docker 28 forgets a MAC address that the user has chosen.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,6 @@
 //! Decides which network answers for a name that is on several, as Docker does among its own (moby, `Endpoint.Less`).
+//!
+//! At a boot, until Docker's API answers, a name that is hidden for one container of the host is hidden for all.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

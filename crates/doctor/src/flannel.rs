@@ -44,7 +44,7 @@ pub async fn check(report: &mut Report, agent: &str) {
         report.problem(
             "subnet",
             reason,
-            "mend that; the agent keeps trying, and its routes stay meanwhile",
+            "fix that; the agent keeps trying, and its routes stay meanwhile",
         );
     }
     if let Some(fault) = &status.fault {
@@ -174,7 +174,7 @@ async fn peers(report: &mut Report, status: &Status) {
         report.problem(
             CHECK,
             format!("no route to {name}: {problem}"),
-            "mend its annotations or lease, or restart its agent",
+            "fix its annotations or lease, or restart its agent",
         );
     }
     let narrow = status

@@ -34,7 +34,7 @@ pub async fn check(report: &mut Report, host: &str, settings: Option<&Settings>)
             );
         } else {
             let text = format!(
-                "the host's firewall closes port {name} to strangers; to open it, run: {command}"
+                "the host's firewall closes port {name} to unknown clients; to open it, run: {command}"
             );
             report.ok(CHECK, text);
         }

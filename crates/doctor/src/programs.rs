@@ -41,7 +41,7 @@ pub async fn check(report: &mut Report, settings: Option<&Settings>) {
         Some(Err(error)) => report.problem(
             CHECK,
             format!("no container starts with the default seccomp profile: {error}"),
-            "mend its file, or remove the setting seccomp-profile",
+            "fix its file, or remove the setting seccomp-profile",
         ),
         Some(Ok(false)) => report.warning(
             CHECK,

@@ -1,6 +1,6 @@
 //! The page `/metrics` for Prometheus: Docker's names where Docker has them, ours with the prefix `pontoon_`.
 //!
-//! Each request takes the numbers anew; nothing is kept for it. `docs/metrics.md` lists all names.
+//! Each request takes the numbers anew; nothing is kept for it. `docs/reference.md` lists all names.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -356,7 +356,7 @@ fn networks(page: &mut Page, metrics: cnm::Metrics) {
     page.kernel(&[(&[], metrics.kernel)]);
     page.counter(
         "pontoon_service_table_overflows_total",
-        "Times that a table of load balancing had no room for a flow",
+        "Times that a table of load balancing had no space for a flow",
         metrics.kernel.overflows,
     );
     page.counter(

@@ -347,11 +347,11 @@ impl Agent {
                 .await
                 .is_ok_and(|info| info.swarm.local_node_state != "error")
         {
-            bail!("{error:#}\nThe former program runs again");
+            bail!("{error:#}\nThe previous binary runs again");
         }
         // The first error is the one that counts.
         let _ = journal.apply(&steps);
-        bail!("{error:#}\nThe former program does not start either, so the new one stays")
+        bail!("{error:#}\nThe previous binary does not start either, so the new one stays")
     }
 
     /// Only a program of the daemon's own release can tell which settings that accepts.
@@ -360,7 +360,7 @@ impl Agent {
         let running = running_release().await?;
         ensure!(
             running == env!("CARGO_PKG_VERSION"),
-            "it runs Pontoon {running}: use that release's program, or run pontoon node upgrade first"
+            "it runs Pontoon {running}: use that release's binary, or run pontoon node upgrade first"
         );
         ensure!(host::is_running(), NO_SERVICE);
         host::check_restart()

@@ -37,7 +37,7 @@ pub async fn live_data(request: &Request, host: &impl Host) -> Result<Roots> {
     }
     if !docker::is_in_use(&root) {
         bail!(
-            "dockerd's data root is not the folder {} of this host: a dockerd in a container cannot move",
+            "dockerd's data root is not the directory {} of this host: a dockerd in a container cannot move",
             root.display()
         );
     }

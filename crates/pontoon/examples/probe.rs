@@ -1,4 +1,4 @@
-//! The traffic of `make soak`, in a container: `probe [PROTOCOL:HOST]...`.
+//! The traffic of `make test-all PARTS=soak`, in a container: `probe [PROTOCOL:HOST]...`.
 //!
 //! It echoes TCP and UDP at port 7, and asks each target twenty times a second: `tcp` and `udp` over one socket for ever, `name` by a
 //! lookup. A question without an answer within a second is a line: `lost`, the target, and when it was sent in milliseconds since 1970.

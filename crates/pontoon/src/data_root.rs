@@ -105,7 +105,7 @@ fn refuse_others_files(root: &Path) -> Result<()> {
         {
             bail!(
                 "{} has files that are not Pontoon's, and the daemon would delete them: move them away, or \
-                 give the data root a folder of its own. Nothing was changed",
+                 give the data root a directory of its own. Nothing was changed",
                 folder.display()
             );
         }

@@ -2,6 +2,9 @@
 //!
 //! The sockets know who opened a connection. The container's conntrack knows the ports that the
 //! routing mesh uses on the link, the peers of unconnected UDP sockets, and forwarded connections.
+//!
+//! Without a conntrack entry, a connected UDP socket counts as a client unless another socket listens on its port. For an unconnected
+//! one, the next datagram counts as the first.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -22,7 +22,7 @@
 //! | `esp_udp/`, `docker_esp/`, `plain.rs` | framings: ESP in UDP, Docker's ESP, flannel's `udp` |
 //! | `esp.rs`, `replay.rs` | AES-GCM, replay protection |
 //! | `endpoints/`, `relays.rs` | the paths to a peer: keepalives, roaming, the choice of relays |
-//! | `esp_udp/swarm/` | the protocol of `docs/tunnel-protocol.md`: home relays, and the messages between the tunnels |
+//! | `esp_udp/swarm/` | the protocol of `PROTOCOL.md`: home relays, and the messages between the tunnels |
 //! | `member/` | its cores: Noise handshake, sessions, hole punching, path MTU |
 //! | `esp_udp/overlay.rs` | the simpler protocol of encrypted overlay networks |
 //! | `fragment.rs` | fits packets into the path MTU |

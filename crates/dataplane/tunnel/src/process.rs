@@ -174,7 +174,9 @@ impl Tunnel {
         }
         let inherited = inherited.ends;
         if is_successor && inherited.is_empty() {
-            warn!("the former tunnel process has another device or port: some packets may be lost");
+            warn!(
+                "the previous tunnel process has another device or port: some packets may be lost"
+            );
         }
         let former = running.map(|running| running.framing.load_full());
         let former = former.as_deref();

@@ -111,7 +111,7 @@ impl SwarmHost {
             .map_err(anyhow::Error::from);
         let restored = read.and_then(|_| swarm.restore(Instant::now(), &saved));
         if let Err(error) = restored {
-            warn!(%error, "cannot continue the sessions of the former tunnel process: some packets may be lost");
+            warn!(%error, "cannot continue the sessions of the previous tunnel process: some packets may be lost");
         }
     }
 }

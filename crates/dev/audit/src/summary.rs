@@ -56,7 +56,7 @@ impl Site<'_> {
             ));
         }
         for (target, bindings) in &sandbox.container.network_settings.ports {
-            // Pontoon has no proxy for UDP from IPv6 to IPv4, which `docs/ipv6.md` says.
+            // The audit does not try UDP from IPv6 to IPv4.
             for binding in bindings
                 .iter()
                 .filter(|b| target.ends_with("/tcp") || b.host_ip != "::")

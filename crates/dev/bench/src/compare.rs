@@ -87,7 +87,7 @@ pub fn run() -> Result<()> {
         versions += &format!("; the other build is {}", other.display());
     }
     if !options.kernel_peers && options.only.is_empty() {
-        eprintln!("make vm-bench compares with the kernel's IPVS, ESP and WireGuard");
+        eprintln!("make bench PARTS=vm compares with the kernel's IPVS, ESP and WireGuard");
     }
     report.print(options.format, &versions);
     let left: Vec<_> = worlds.into_values().flat_map(World::down).collect();
@@ -163,7 +163,7 @@ fn take(
     {
         ensure!(
             engine::kernel_has(module),
-            "this kernel has no {module}; make vm-bench runs one that has"
+            "this kernel has no {module}; make bench PARTS=vm runs one that has"
         );
     }
     let mut sides = options.sides(measure);

@@ -9,7 +9,7 @@ use crate::state::State;
 
 /// Returns the directory for the logs of the running test.
 pub(crate) fn directory() -> PathBuf {
-    // nextest and `scripts/each-test` name the test on the command line, `cargo test` in the thread.
+    // nextest and `scripts/test/each` name the test on the command line, `cargo test` in the thread.
     let mut arguments = std::env::args().skip_while(|argument| argument != "--exact");
     let named = arguments.find(|argument| !argument.starts_with('-'));
     let thread = std::thread::current();

@@ -1,5 +1,5 @@
 //! Reports what a test leaves out. Rust's test harness cannot skip a running test, so the test
-//! prints a line, which `scripts/test-report` and `scripts/each-test` look for.
+//! prints a line, which `scripts/test/report` and `scripts/test/each` look for.
 
 use crate::paths;
 

@@ -13,7 +13,7 @@ const GENEROUS: Duration = Duration::from_secs(120);
 
 /// Begins a `#[lab::test]`, or reports why it is skipped.
 pub fn begin_test() -> Option<Watchdog> {
-    // nextest and `scripts/each-test` pass this flag, and run one test in each process.
+    // nextest and `scripts/test/each` pass this flag, and run one test in each process.
     if !has_flag("--exact") {
         let thread = std::thread::current();
         let test = thread.name().unwrap_or_default();
@@ -35,7 +35,7 @@ pub fn begin_test() -> Option<Watchdog> {
 
 /// Returns how long a test waits for an event that is due within `limit`.
 ///
-/// No result of `make test`, `make check` or plain `cargo test` depends on the machine's speed, so
+/// No result of `make test`, `make test-all PARTS=properties` or plain `cargo test` depends on the machine's speed, so
 /// they wait for at least two minutes. All other runs hold the product to the limit.
 pub fn time_limit(limit: Duration) -> Duration {
     let profile = std::env::var("NEXTEST_PROFILE").unwrap_or_default();

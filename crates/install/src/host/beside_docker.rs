@@ -69,7 +69,7 @@ pub(crate) async fn check() -> Result<Option<Membership>> {
     );
     check_installed()?;
     let advice = if is_installed() {
-        "Docker does not answer. If pontoon-mesh does not start, first mend what journalctl -u pontoon-mesh names"
+        "Docker does not answer. If pontoon-mesh does not start, first fix what journalctl -u pontoon-mesh names"
     } else {
         "this needs a Docker that runs as root, or --engine on a host without Docker"
     };
@@ -174,7 +174,7 @@ fn write_and_restart(files: Vec<File>, report: fn(String)) -> Result<()> {
         && was_installed
         && journal.undo().and_then(|()| restart()).is_ok()
     {
-        bail!("{error:#}\nThe former program runs again");
+        bail!("{error:#}\nThe previous binary runs again");
     }
     started
 }
@@ -274,5 +274,5 @@ pub(crate) async fn remove(force: bool, report: fn(String)) -> Result<()> {
         ));
     }
     let removed = steps::remove_folders(&[DATA_ROOT, EXEC_ROOT]);
-    removed.context("the host has left the mesh, but a folder stays: unmount what is mounted in it, and remove it")
+    removed.context("the host has left the mesh, but a directory stays: unmount what is mounted in it, and remove it")
 }

@@ -87,7 +87,7 @@ impl File {
 pub fn program(prefix: &str) -> Result<File> {
     Ok(File {
         path: format!("{prefix}/bin/pontoon").into(),
-        bytes: std::fs::read(OWN_PROGRAM).context("cannot read this program")?,
+        bytes: std::fs::read(OWN_PROGRAM).context("cannot read this binary")?,
         mode: 0o755,
         owner: None,
     })

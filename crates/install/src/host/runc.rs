@@ -22,7 +22,7 @@ pub fn beside_program() -> Result<Option<Vec<u8>>> {
     let owner = std::fs::metadata(OWN_PROGRAM)?.uid();
     ensure!(
         file.is_file() && file.uid() == owner && file.mode() & 0o002 == 0,
-        "{} is not a file of this program's owner alone: unpack the archive into a new folder",
+        "{} is not a file of this binary's owner alone: unpack the archive into a new directory",
         path.display()
     );
     let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;

@@ -58,7 +58,7 @@ fn is_too_old(release: &str) -> bool {
 pub fn check_peer(release: &str) -> Result<()> {
     ensure!(
         !is_too_old(release),
-        "it runs Pontoon {release}, which does not work beside this release: first upgrade it to {OLDEST_PEER}, with that release's program"
+        "it runs Pontoon {release}, which does not work beside this release: first upgrade it to {OLDEST_PEER}, with that release's binary"
     );
     Ok(())
 }
@@ -77,7 +77,7 @@ pub fn check_nodes(nodes: &[swarm::Node]) -> Result<()> {
     }
     ensure!(
         outdated.is_empty(),
-        "these nodes do not work beside this release: {}. First upgrade them to {OLDEST_PEER}, with that release's program, or remove them with pontoon node rm",
+        "these nodes do not work beside this release: {}. First upgrade them to {OLDEST_PEER}, with that release's binary, or remove them with pontoon node rm",
         outdated.join(", ")
     );
     Ok(())

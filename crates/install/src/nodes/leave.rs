@@ -130,8 +130,9 @@ impl Leave {
         let listed = node_login(host, &manager.nodes().await?)?;
         let login = listed.unwrap_or_else(|| Login::named_or_here(host));
         let connected = access.connect_as(&login).await;
-        let (mut remote, _) = connected
-            .map_err(|error| anyhow!("{error:#}. If it is gone for good, run pontoon node rm"))?;
+        let (mut remote, _) = connected.map_err(|error| {
+            anyhow!("{error:#}. If it is permanently lost, run pontoon node rm")
+        })?;
         let info: Info = remote
             .get("/info")
             .await

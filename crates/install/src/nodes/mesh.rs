@@ -207,7 +207,7 @@ impl MeshAdd {
                 report(
                     &name,
                     &format!(
-                        "the mesh still lists its former id. Unless that is the original of a clone, run: pontoon mesh rm {id}"
+                        "the mesh still lists its previous id. Unless that is the original of a clone, run: pontoon mesh rm {id}"
                     ),
                 );
             }
@@ -321,7 +321,7 @@ pub async fn leave_mesh(hosts: &[String], force: bool, access: &Access) -> Resul
             let connected = connect(host, access).await;
             remotes.push(connected.map_err(|error| {
                 anyhow!(
-                    "{host}: {error:#}. If it is gone for good, run pontoon mesh rm on another host"
+                    "{host}: {error:#}. If it is permanently lost, run pontoon mesh rm on another host"
                 )
             })?);
         }

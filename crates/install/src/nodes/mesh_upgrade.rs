@@ -45,7 +45,7 @@ pub async fn upgrade_mesh(hosts: MeshHosts, timeout: Duration, access: &Access) 
     let upgrade_all = async {
         ensure!(
             hosts.len() == targets.len(),
-            "no host was changed: mend those that have failed, remove them with pontoon mesh rm, or name the others"
+            "no host was changed: fix those that have failed, remove them with pontoon mesh rm, or name the others"
         );
         check_others(&mut hosts, access)
             .await

@@ -50,7 +50,7 @@ impl Release {
                 entries
                     .flatten()
                     .any(|entry| entry.file_name().to_string_lossy().contains(VERSION)),
-                "{} has no file of Pontoon {VERSION}: for another release, run that release's program",
+                "{} has no file of Pontoon {VERSION}: for another release, run that release's binary",
                 dir.display()
             );
         }
@@ -81,7 +81,7 @@ impl Release {
 impl Platform {
     fn file(&self, name: &str) -> Result<PathBuf> {
         let Some(dir) = &self.dir else {
-            bail!("this host needs {name}: name its folder with --from");
+            bail!("this host needs {name}: name its directory with --from");
         };
         let file = dir.join(name);
         ensure!(

@@ -90,13 +90,13 @@ impl Access {
         if let Reply::WantsProgram = remote.receive().await? {
             report(
                 host,
-                &format!("copy the program ({} MB)", length / 1_000_000),
+                &format!("copy the binary ({} MB)", length / 1_000_000),
             );
             remote.send(&program.bytes).await?;
             remote
                 .receive()
                 .await
-                .context("the program does not start")?;
+                .context("the binary does not start")?;
         }
         if let Some(runc) = platform.runc().await?
             && remote.ask(Request::WantsRunc(runc.digest.clone())).await? == true

@@ -138,7 +138,7 @@ impl Upgrade {
         }
         ensure!(
             nodes.len() == hosts.len(),
-            "no node was changed: mend those that have failed, remove them with pontoon node rm, or name the others"
+            "no node was changed: fix those that have failed, remove them with pontoon node rm, or name the others"
         );
 
         let cluster: swarm::ClusterInfo = manager.get("/swarm").await?;
@@ -218,7 +218,7 @@ impl Upgrade {
                     self.wait_until_back(manager, node, &peers).await
                 };
                 match restored.await {
-                    Ok(()) => bail!("{error:#}\nIt runs with its former settings again"),
+                    Ok(()) => bail!("{error:#}\nIt runs with its previous settings again"),
                     Err(second) => bail!("{error:#}\nThe undo has failed too: {second:#}"),
                 }
             }

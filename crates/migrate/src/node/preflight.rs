@@ -24,7 +24,7 @@ impl DataRoots {
         }
         if !docker.is_symlink() && !is_same_mount(&docker, &self.docker) {
             plan.refuse(format!(
-                "{} is a mount point, and cannot be set aside: stop Docker, and move its files into a plain folder",
+                "{} is a mount point, and cannot be set aside: stop Docker, and move its files into a plain directory",
                 docker.display()
             ));
         }

@@ -153,7 +153,7 @@ impl Planner<'_> {
             let other = self.target.volume(&volume.name);
             if other.is_some_and(|other| other.is_local() || other.driver != volume.driver) {
                 let reason = format!(
-                    "exists under {to} too: remove one of them, or rename its folder below {}",
+                    "exists under {to} too: remove one of them, or rename its directory below {}",
                     plan.to.display()
                 );
                 obstacles.add(Kind::Volume, &volume.name, reason);

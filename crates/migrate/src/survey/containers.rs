@@ -80,7 +80,7 @@ fn check_one(survey: &mut Survey<'_>, container: &Container) -> Result<()> {
     let layer = layer.context("has lost its writable layer: create it again")?;
     if layer.is_symlink() {
         bail!(
-            "has a link as its writable layer ({}): put the folder in its place",
+            "has a link as its writable layer ({}): put the directory in its place",
             layer.display()
         );
     }

@@ -59,7 +59,7 @@ fn check_one(survey: &mut Survey<'_>, plugin: &Plugin) -> Result<()> {
     }
     if let Some(part) = foreign_part(&plugin.dir)? {
         bail!(
-            "has a link or another disk at {}: put the folder in its place",
+            "has a link or another disk at {}: put the directory in its place",
             part.display()
         );
     }

@@ -91,7 +91,7 @@ pub fn check(survey: &mut Survey<'_>) {
 fn check_one(volume: &Volume, folder: &Path) -> Result<()> {
     if !exists(&folder.join("_data")) {
         bail!(
-            "has no folder {}/_data: mount its disk, or remove it",
+            "has no directory {}/_data: mount its disk, or remove it",
             folder.display()
         );
     }
@@ -112,7 +112,7 @@ fn check_none_is_left(survey: &mut Survey<'_>) {
     {
         if survey.roots.shares_volumes && survey.moving.volume(&volume.name).is_none() {
             survey.plan.first.push(format!(
-                "volume {} cannot stay behind, because both engines use one folder of volumes: save its data, and remove it",
+                "volume {} cannot stay behind, because both engines use one directory of volumes: save its data, and remove it",
                 volume.name
             ));
         }

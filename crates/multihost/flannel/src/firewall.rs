@@ -92,7 +92,7 @@ pub async fn set_up(
     state.kernel.set("firewall", rows).await?;
     for chain in unwanted {
         if let Err(error) = apply(&chain, state).await {
-            debug!(%error, "cannot remove former iptables rules");
+            debug!(%error, "cannot remove previous iptables rules");
         }
     }
     if mark == MARK {

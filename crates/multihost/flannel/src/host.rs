@@ -115,7 +115,7 @@ impl Host {
         firewall::set_up(settings, state, &site.config, subnets, mark).await?;
         let stale = stale_addresses(site, subnets).map_err(Error::Read)?;
         for row in &stale {
-            warn!("removing {row}, which is from a former subnet: replace this node's pods");
+            warn!("removing {row}, which is from a previous subnet: replace this node's pods");
         }
         state.kernel.remove_foreign(stale).await?;
         if site.local.is_first {
@@ -123,7 +123,7 @@ impl Host {
             if let Err(error) = self.tunnel(false).configure(None).await {
                 warn!(
                     error = format!("{error:#}"),
-                    "cannot stop the former tunnel process"
+                    "cannot stop the previous tunnel process"
                 );
             }
             let former = AgentState::start(&settings.identity).await?;

@@ -35,7 +35,7 @@ impl Pool {
             }
             Some(len) if len < prefix.saturating_add(2) => {
                 return Err(format!(
-                    "{network} has no room for four subnets of length /{len}"
+                    "{network} has no space for four subnets of length /{len}"
                 ));
             }
             Some(len) => len,
@@ -177,7 +177,7 @@ mod tests {
             (
                 "10.5.0.0/16",
                 len(17),
-                Err("10.5.0.0/16 has no room for four subnets of length /17"),
+                Err("10.5.0.0/16 has no space for four subnets of length /17"),
             ),
             (
                 "fc00::/48",

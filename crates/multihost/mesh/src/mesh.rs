@@ -233,7 +233,7 @@ impl Mesh {
                 return Ok(());
             };
             return Err(Error::conflict(format!(
-                "the mesh still lists its former id. Unless that is the original of a clone, run: pontoon mesh rm {id}"
+                "the mesh still lists its previous id. Unless that is the original of a clone, run: pontoon mesh rm {id}"
             )));
         }
         let Running {

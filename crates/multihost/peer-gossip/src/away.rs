@@ -3,6 +3,9 @@
 //! A stand-in's name is `<random>.<node id>`, which tells a swarm's leader that the host is there.
 //! The leader in turn joins the empty network `stop.<name>` for each task that has to stop, and
 //! `stop.<node id>` if it has given up the node. Nodes of any release, and Docker's, pass both on.
+//!
+//! With a heartbeat period under 2 s, the leader may mark the node as down before it learns of the stand-in.
+//! The grace period keeps running out while a restarted daemon is locked or finds no manager.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

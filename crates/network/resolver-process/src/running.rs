@@ -38,7 +38,7 @@ struct Sandbox {
 impl Running {
     pub(crate) fn succeeding(descriptors: Option<Vec<OwnedFd>>) -> Self {
         let inherited = descriptors.map(Inherited::of).transpose().inspect_err(|error| {
-            tracing::warn!(%error, "cannot take over the sockets of the former DNS process: some queries will be lost");
+            tracing::warn!(%error, "cannot take over the sockets of the previous DNS process: some queries will be lost");
         });
         Self {
             inherited: inherited.ok().flatten().unwrap_or_default(),

@@ -1,4 +1,6 @@
 //! `pontoon forward`: leads a port on loopback to a task on any node.
+//!
+//! A connection that is forwarded over `ssh://` ends as soon as the task has finished sending.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr};

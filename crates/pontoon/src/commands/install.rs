@@ -13,10 +13,10 @@ use crate::settings::dockerd::{check_unit_settings, unit_roots, unit_settings};
 pub fn command() -> Command {
     let flag = |name| Arg::new(name).long(name).action(ArgAction::SetTrue);
     Command::new("install")
-        .about("Install this program as a systemd service, or upgrade to it")
+        .about("Install this binary as a systemd service, or upgrade to it")
         .long_about(
-            "Install this program as a systemd service, or upgrade to it.\n\n\
-             Puts the program, its units and its manual into /usr/local, with the runc of its archive. It gets an init program from apt or dnf, and starts \
+            "Install this binary as a systemd service, or upgrade to it.\n\n\
+             Puts the binary, its units and its manual into /usr/local, with the runc of its archive. It gets an init program from apt or dnf, and starts \
              the daemon, also on Docker's socket and as docker.service. A host without a docker command gets its distribution's. \
              Under sudo, the user joins the group docker, which gives root's rights. \
              Without that runc, it takes the distribution's, but refuses one with known escapes that no setting names. \
@@ -32,9 +32,9 @@ pub fn command() -> Command {
                 .value_name("DIR")
                 .value_parser(value_parser!(PathBuf))
                 .exclusive(true)
-                .help("Only write the files of a package into this folder"),
+                .help("Only write the files of a package into this directory"),
         )
-        .arg(flag("check").exclusive(true).help("Only check that this program accepts the service's flags and settings, and works beside the other hosts"))
+        .arg(flag("check").exclusive(true).help("Only check that this binary accepts the service's flags and settings, and works beside the other hosts"))
         .arg(flag("accepts-escapes").exclusive(true).help("Only print whether the service's settings accept a runtime with known escapes"))
         .arg(flag("roots").exclusive(true).help("Only print the data root and the exec root that the service has used"))
 }

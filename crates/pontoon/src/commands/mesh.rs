@@ -35,9 +35,9 @@ pub fn command() -> Command {
         .subcommand(leave_command())
         .subcommand(
             Command::new("rm")
-                .about("Remove a host that is gone for good")
+                .about("Remove a host that is permanently lost")
                 .long_about(
-                    "Remove a host that is gone for good.\n\n\
+                    "Remove a host that is permanently lost.\n\n\
                      Its addresses can be used again as soon as all other hosts of the mesh are connected. If the host comes \
                      back, it stays out of the mesh, so that nobody reaches its outdated containers. Beside Docker, pontoon mesh add \
                      lets it in again. With Pontoon's engine, it joins as a new one once you have stopped its containers on the \
@@ -51,9 +51,9 @@ pub fn command() -> Command {
 
 fn upgrade_command() -> Command {
     Command::new("upgrade")
-        .about("Replace the program of the mesh's hosts by this one, over ssh")
+        .about("Replace the binary of the mesh's hosts by this one, over ssh")
         .long_about(
-            "Replace the program of the mesh's hosts by this one, over ssh.\n\n\
+            "Replace the binary of the mesh's hosts by this one, over ssh.\n\n\
              Checks all hosts first, and refuses if one is older than the release before this one. \
              Then upgrades one after the other, and stops at the first that does not reach the others \
              again. Containers keep running. The hosts may run Docker or Pontoon's engine. No host is added or let back in.",
@@ -69,10 +69,10 @@ fn add_command() -> Command {
         .about("Make a mesh of hosts that run Docker 28 or later, or Pontoon's engine, over ssh")
         .long_about(
             "Make a mesh of hosts that run Docker 28 or later, or Pontoon's engine, over ssh.\n\n\
-             Beside Docker, it installs this program as the service pontoon-mesh. Pontoon's engine gets the settings mesh and \
+             Beside Docker, it installs this binary as the service pontoon-mesh. Pontoon's engine gets the settings mesh and \
              mesh-password-file in its daemon.json, and is restarted. Neither dockerd nor a container is restarted. The command \
              then waits until the hosts reach each other. One host needs port 6783 open, for TCP and UDP; the others may be behind NAT.\n\n\
-             To add a host to a mesh, name one of its hosts too. Those on which Pontoon runs already keep their program: mesh upgrade replaces it.\n\n\
+             To add a host to a mesh, name one of its hosts too. Those on which Pontoon runs already keep their binary: mesh upgrade replaces it.\n\n\
              Beside Docker, a host that was removed, cloned or restored from a snapshot stays out of the mesh until you name it here. If it has \
              containers on the mesh's networks, first remove those whose data is outdated, and add --readmit.",
         )

@@ -40,9 +40,9 @@ pub fn command() -> Command {
                 .help("Interface by which other nodes reach each host, or the address of a single host"),
         );
     let upgrade = Command::new("upgrade")
-        .about("Replace the program of the swarm's nodes by this one, over ssh")
+        .about("Replace the binary of the swarm's nodes by this one, over ssh")
         .long_about(
-            "Replace the program of the swarm's nodes by this one, over ssh.\n\n\
+            "Replace the binary of the swarm's nodes by this one, over ssh.\n\n\
              Checks all nodes first, and refuses if one is older than the release before this one. \
              Then upgrades one after the other, managers last, and stops at the first that does not \
              come back. Containers keep running. A node with a .deb or .rpm gets the new package, which needs --from.",
@@ -53,7 +53,7 @@ pub fn command() -> Command {
         .long_about(
             "Change settings in the daemon.json of the swarm's nodes, over ssh.\n\n\
              Checks the new settings on all nodes first. Then restarts one daemon after the other, managers last. Containers keep \
-             running. A node that does not come back gets its former settings again, and the command stops there.",
+             running. A node that does not come back gets its previous settings again, and the command stops there.",
         )
         .arg(
             Arg::new("settings")
@@ -70,16 +70,16 @@ pub fn command() -> Command {
         .long_about(
             "Drain nodes, take them out of the swarm and remove Pontoon from them, over ssh.\n\n\
              Checks all hosts first. Then moves their tasks, and waits until those run elsewhere. If one does not, the nodes \
-             stay in the swarm and get their former availability. A manager is demoted. Images, volumes and settings stay on the hosts.\n\n\
+             stay in the swarm and get their previous availability. A manager is demoted. Images, volumes and settings stay on the hosts.\n\n\
              To end a swarm, name all its nodes and add --force.",
         )
         .arg(hosts.required(true).help("Nodes, as ssh or docker node ls names them; localhost for this one"))
         .arg(Arg::new("move-to").long("move-to").value_name("NODE").help("First move the services that have data there to this node, with their data"))
-        .arg(flag("force").help("Also if a container or job would end for good, a service has data there, or a task runs nowhere else"));
+        .arg(flag("force").help("Also if a container or job would not run again, a service has data there, or a task runs nowhere else"));
     let remove = Command::new("rm")
-        .about("Remove a node that is gone for good")
+        .about("Remove a node that is permanently lost")
         .long_about(
-            "Remove a node that is gone for good.\n\n\
+            "Remove a node that is permanently lost.\n\n\
              The node has to be down. A manager is demoted first, which needs a quorum of the others.",
         )
         .arg(Arg::new("name").required(true).value_name("NODE").help("Host name, address or id of the node"));
@@ -111,7 +111,7 @@ pub(super) fn ssh_args() -> [Arg; 2] {
             .long("from")
             .value_name("DIR")
             .value_parser(value_parser!(PathBuf))
-            .help("Folder with this release's archives and packages, for hosts that need another file than this program"),
+            .help("Directory with this release's archives and packages, for hosts that need another file than this binary"),
         Arg::new("ssh-option")
             .long("ssh-option")
             .short('o')

@@ -88,9 +88,9 @@ pub fn command() -> Command {
         )
         .subcommand(
             Command::new("move")
-                .about("Move a service's tasks to another node, with their volumes and folders")
+                .about("Move a service's tasks to another node, with their volumes and directories")
                 .long_about(
-                    "Move a service's tasks to another node, with their volumes and folders.\n\n\
+                    "Move a service's tasks to another node, with their volumes and directories.\n\n\
                      The data is copied while the tasks run. Then they stop, the rest is copied and verified, and they start on the \
                      new node. Services that share the data move too. If the move fails or is interrupted, the tasks go on with \
                      the old copy. That copy stays until you remove it.",

@@ -24,7 +24,7 @@ pub fn record(settings: &Settings) -> Result<()> {
         kept.retain(|key, _| !settings.given_keys.contains(key));
     }
     if !kept.is_empty() {
-        info!("keeping former settings in {}", path.display());
+        info!("keeping previous settings in {}", path.display());
     }
     kept::write(&path, kept)
 }

@@ -25,7 +25,7 @@ pub async fn start(
             let stopped = tunnel::supervise(socket.clone(), arguments)
                 .configure(None)
                 .await;
-            stopped.context("cannot stop the tunnel to the hosts of a former mesh")?;
+            stopped.context("cannot stop the tunnel to the hosts of a previous mesh")?;
             networks.set_vtep(None).await;
             std::fs::remove_file(&socket)?;
         }

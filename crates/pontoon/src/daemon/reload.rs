@@ -37,7 +37,7 @@ impl Reload<'_> {
             Ok(()) => info!("settings reloaded"),
             Err(error) => error!(
                 error = format!("{error:#}"),
-                "cannot reload the settings: the former ones stay in use"
+                "cannot reload the settings: the previous ones stay in use"
             ),
         }
     }

@@ -142,7 +142,7 @@ async fn follow(
     let engine = agent.engine_settings();
     if previous.is_some_and(|previous| previous != engine) {
         warn!(
-            "the leased subnet or its MTU has changed: restart the daemon if it is running with the former ones"
+            "the leased subnet or its MTU has changed: restart the daemon if it is running with the previous ones"
         );
     }
     let text = agent.subnet_env();

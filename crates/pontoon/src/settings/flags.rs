@@ -131,7 +131,7 @@ pub static FLAGS: &[Flag] = &[
     supported("fixed-cidr", Value, "IPv4 range for containers on the default bridge"),
     supported("fixed-cidr-v6", Value, "IPv6 range for containers on the default bridge"),
     supported("flows", Bool, "Always record who talks to whom, for `pontoon flows` and Prometheus, and not only for a while after somebody has asked (Pontoon only)"),
-    supported("graph", Value, "Former name of --data-root").short('g'),
+    supported("graph", Value, "Previous name of --data-root").short('g'),
     supported("group", Value, "Group that may use the unix socket [default: docker]").short('G'),
     supported("host", List, "Where to listen for API requests: unix:///path, [tcp://]host:port or fd:// [default: unix:///var/run/docker.sock]").short('H').key("hosts"),
     supported("http-proxy", Value, "Proxy for registries that are reached by HTTP [default: $HTTP_PROXY]"),
@@ -206,7 +206,7 @@ pub static FLAGS: &[Flag] = &[
     ignored("shutdown-timeout", Value, "containers keep running when the daemon stops, and get their own stop timeouts when the host shuts down"),
     ignored("storage-driver", Value, ONLY_OVERLAYFS).short('s'),
     ignored("storage-opt", List, ONLY_OVERLAYFS).key("storage-opts"),
-    ignored("userland-proxy-path", Value, "the proxy is part of the daemon's program"),
+    ignored("userland-proxy-path", Value, "the proxy is part of the daemon's binary"),
 
     refused("api-cors-header", Value, "use a reverse proxy if you need CORS headers"),
     refused("cpu-rt-period", Value, NO_REAL_TIME),

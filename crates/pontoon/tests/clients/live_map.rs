@@ -15,7 +15,7 @@ fn live_map_shows_a_stack() {
     let ui = Background::start(&host, &format!("{} ui", binary().display()));
     let (root, clients) = (env!("CARGO_MANIFEST_DIR"), clients());
     host.ok(&format!(
-        "docker stack deploy --detach --resolve-image never -c {root}/../../scripts/demo.yml shop"
+        "docker stack deploy --detach --resolve-image never -c {root}/../../scripts/demo/stack.yml shop"
     ));
     for (service, replicas) in [
         ("web", "2/2"),

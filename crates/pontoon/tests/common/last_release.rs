@@ -1,8 +1,8 @@
-//! The last release, for the tests of `make upgrade-test`: its program, its manual, and the breaks since then.
+//! The last release, for the tests of `make test-all PARTS=upgrade`: its program, its manual, and the breaks since then.
 
 use std::path::{Path, PathBuf};
 
-/// The commit of the release that `scripts/with-release` has built.
+/// The commit of the release that `scripts/test/with-release` has built.
 pub fn commit() -> String {
     std::env::var("PONTOON_RELEASE").unwrap()
 }

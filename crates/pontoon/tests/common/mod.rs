@@ -50,7 +50,7 @@ pub fn is_docker() -> bool {
     std::env::var("PONTOON_E2E_ENGINE").is_ok_and(|engine| engine == "docker")
 }
 
-/// Whether all hosts are far from each other, as in `make slow-links-test`.
+/// Whether all hosts are far from each other, as in `make test-all PARTS=slow-links`.
 pub fn has_slow_links() -> bool {
     std::env::var("PONTOON_E2E_LINKS").is_ok_and(|links| links == "slow")
 }

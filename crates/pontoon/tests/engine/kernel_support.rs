@@ -1,4 +1,4 @@
-//! Kernel features that a host may lack: cgroup versions and VXLAN. Each test covers both cases; `make vm` runs them in a
+//! Kernel features that a host may lack: cgroup versions and VXLAN. Each test covers both cases; `make test-all PARTS=vm` runs them in a
 //! virtual machine whose kernel differs from this machine's.
 
 use crate::common::container::{can_ping, inspect, run};

@@ -1,10 +1,10 @@
-//! `/metrics`: the names that `docs/metrics.md` promises, with values that follow from what happens.
+//! `/metrics`: the names that `docs/reference.md` promises, with values that follow from what happens.
 
 use std::collections::BTreeSet;
 
 use crate::common::{Shell as _, TestLab, eventually_eq, skip_on_docker, swarm_init, wait_until};
 
-const PAGE: &str = include_str!("../../../../docs/metrics.md");
+const PAGE: &str = include_str!("../../src/reference/metrics.md");
 
 #[lab::test(full)]
 fn metrics_are_documented_and_follow_the_engine() {

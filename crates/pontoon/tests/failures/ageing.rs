@@ -1,4 +1,4 @@
-//! `make ageing`: a swarm of two nodes lives through `CYCLES` crashes, jobs, execs, redeploys and visits of a third node.
+//! `make test-all PARTS=ageing`: a swarm of two nodes lives through `CYCLES` crashes, jobs, execs, redeploys and visits of a third node.
 //!
 //! After each tenth of them, the test measures what each node holds. Nothing may grow after the first tenth.
 
@@ -93,7 +93,7 @@ fn live_through(cycle: u64, [h1, h2, h3]: &[Host; 3]) {
 }
 
 #[test]
-#[ignore = "make ageing"]
+#[ignore = "make test-all PARTS=ageing"]
 fn nothing_grows() {
     let cycles: u64 = std::env::var("CYCLES").map_or(10_000, |text| text.parse().unwrap());
     let lab = TestLab::with_flags(&[3], &["--metrics-addr=127.0.0.1:9323"]);

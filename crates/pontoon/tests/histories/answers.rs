@@ -1,4 +1,4 @@
-//! Pontoon gives the answers that dockerd 28.5 gave. `make twin` records them in `answers/`.
+//! Pontoon gives the answers that dockerd 28.5 gave. `make test-all PARTS=twin` records them in `answers/`.
 //!
 //! In those files, a line that begins with `$ ` is a command, and the lines below it are its output.
 
@@ -74,7 +74,7 @@ fn networks_and_services() {
 }
 
 #[test]
-#[ignore = "make twin"]
+#[ignore = "make test-all PARTS=twin"]
 fn record() {
     for entry in std::fs::read_dir(file("")).unwrap() {
         let path = entry.unwrap().path();

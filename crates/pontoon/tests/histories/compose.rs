@@ -162,7 +162,7 @@ fn play(steps: &[String]) -> Result<(), Failure> {
 }
 
 #[test]
-#[ignore = "make compose-histories"]
+#[ignore = "make test-all PARTS=compose-histories"]
 fn many_seeds() {
     hunt(history, |_, steps| play(steps));
 }

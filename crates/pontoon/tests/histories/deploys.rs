@@ -293,7 +293,7 @@ fn play(steps: &[String]) -> Result<(), Failure> {
 }
 
 #[test]
-#[ignore = "make deploy-histories"]
+#[ignore = "make test-all PARTS=deploy-histories"]
 fn many_seeds() {
     hunt(history, |_, steps| play(steps));
 }

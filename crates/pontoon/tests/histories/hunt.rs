@@ -94,7 +94,7 @@ pub fn hunt(
 }
 
 #[test]
-#[ignore = "make histories"]
+#[ignore = "make test-all PARTS=histories"]
 fn many_seeds() {
     hunt(
         |seed| history(seed, hosts(seed), false),
@@ -103,7 +103,7 @@ fn many_seeds() {
 }
 
 fn passes(seed: u64) {
-    if skip_on_docker("make twin plays histories beside Docker") {
+    if skip_on_docker("make test-all PARTS=twin plays histories beside Docker") {
         return;
     }
     let steps = history(seed, hosts(seed), false);

@@ -266,7 +266,7 @@ fn play(steps: &[String]) -> Result<(), Failure> {
 }
 
 #[test]
-#[ignore = "make disk-histories"]
+#[ignore = "make test-all PARTS=disk-histories"]
 fn many_seeds() {
     hunt(history, |_, steps| play(steps));
 }

@@ -1,4 +1,4 @@
-//! `make twin`: plays each history on a host of either engine, and compares what a user can observe.
+//! `make test-all PARTS=twin`: plays each history on a host of either engine, and compares what a user can observe.
 //!
 //! dockerd has races and faults of its own, so a person has to judge each difference.
 
@@ -59,7 +59,7 @@ fn play(steps: &[String]) -> Result<(), Failure> {
 }
 
 #[test]
-#[ignore = "make twin"]
+#[ignore = "make test-all PARTS=twin"]
 fn many_seeds() {
     // A difference counts only if it shows twice.
     hunt(

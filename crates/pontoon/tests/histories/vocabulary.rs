@@ -29,7 +29,7 @@ pub fn ports() -> Vec<u16> {
     vec![8001, 8002, 8003, 8004, 8011, 8012, 8021, 8022]
 }
 
-/// `is_for_twin` leaves out the deliberate differences from Docker, which `docs/limits.md` lists,
+/// `is_for_twin` leaves out the deliberate differences from Docker, of which `docs/limits.md` lists the main ones,
 /// and what Docker needs IPVS or ESP for.
 pub fn history(seed: u64, hosts: usize, is_for_twin: bool) -> Vec<String> {
     let mut writer = Writer {

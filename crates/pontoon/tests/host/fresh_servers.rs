@@ -16,7 +16,6 @@ use crate::machine::Machine;
 
 const README: &str = include_str!("../../../../README.md");
 const TUTORIAL: &str = include_str!("../../../../docs/tutorial.md");
-const SITE: &str = include_str!("../../../../docs/site.md");
 const HUB: &str = "registry-1.docker.io";
 
 struct World {
@@ -183,10 +182,11 @@ fn on_new_servers(system: System) {
     world.follow(README, forms_swarm);
     let is_step_1 =
         |line: &str| line.starts_with("docker compose") || line.contains("%{http_code}");
-    world.follow(TUTORIAL, |line| {
+    let (first_steps, site) = TUTORIAL.split_once("## Run a real site\n").unwrap();
+    world.follow(first_steps, |line| {
         forms_swarm(line) || (system == System::Debian12 && is_step_1(line))
     });
-    world.follow(SITE, |_| false);
+    world.follow(site, |_| false);
 }
 
 fn install_docker(server: &Machine) {

@@ -38,7 +38,7 @@ fn only_a_host_outside_a_cluster_skips_a_release() {
         let before = daemons();
         let said = machine.ok(&format!("! HOME=/root {command} 2>&1"));
         assert!(said.contains(reason), "{command}: {said}");
-        assert!(said.contains("with that release's program"), "{said}");
+        assert!(said.contains("with that release's binary"), "{said}");
         assert_eq!(daemons(), before, "{command}");
         m1.ok("cmp /pontoon /usr/local/bin/pontoon");
         m2.ok("pontoon --version | grep -F 0.5.0");

@@ -1,6 +1,6 @@
 //! Encrypted networks of Pontoon's nodes and Docker's.
 //!
-//! Skipped on kernels without ESP, which Docker needs; `make vm` runs these tests on one that has it.
+//! Skipped on kernels without ESP, which Docker needs; `make test-all PARTS=vm` runs these tests on one that has it.
 
 use std::time::{Duration, Instant};
 

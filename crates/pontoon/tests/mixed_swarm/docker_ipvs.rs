@@ -1,6 +1,6 @@
 //! Docker's load balancer, which is IPVS, and ours in one swarm.
 //!
-//! Skipped on kernels without IPVS; `make vm` runs these tests on one that has it.
+//! Skipped on kernels without IPVS; `make test-all PARTS=vm` runs these tests on one that has it.
 
 use std::collections::BTreeSet;
 

@@ -86,7 +86,7 @@ fn older_clusters_with_plain_routes_and_then_udp() {
     lab.assert_clean();
 }
 
-/// `make vm` runs this on a kernel that has both.
+/// `make test-all PARTS=vm` runs this on a kernel that has both.
 #[lab::test(full)]
 fn ipip_and_wireguard_where_the_kernel_has_them() {
     let lab = TestLab::without_daemons(&[2]);

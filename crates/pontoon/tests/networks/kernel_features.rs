@@ -1,4 +1,4 @@
-//! Features that a kernel may lack. Each test covers both cases; `scripts/test-vm all` runs them
+//! Features that a kernel may lack. Each test covers both cases; `scripts/test/vm/kernel all` runs them
 //! without some modules, and on Linux 5.10.
 
 use crate::common::http_service::HOSTNAME_SERVER;

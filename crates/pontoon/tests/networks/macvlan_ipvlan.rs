@@ -1,6 +1,6 @@
 //! macvlan and ipvlan networks: containers directly on the hosts' own segment.
 //!
-//! On a kernel without ipvlan or 802.1Q the tests check the error message; `make vm` runs them on one that has both.
+//! On a kernel without ipvlan or 802.1Q the tests check the error message; `make test-all PARTS=vm` runs them on one that has both.
 
 use crate::common::background::{Background, PingMonitor};
 use crate::common::container::{address, address_v6, can_ping, inspect, pid, resolve, run};

@@ -358,7 +358,7 @@ fn nodes_of_a_swarm_pass_unfiltered_nats_and_keep_their_sessions_in_an_upgrade()
     lab.assert_clean();
 }
 
-/// h2 uses its device as on a kernel before 6.17. In `make vm`, both hosts have such a kernel.
+/// h2 uses its device as on a kernel before 6.17. In `make test-all PARTS=vm`, both hosts have such a kernel.
 #[lab::test(full)]
 fn long_packets_in_vxlan_pass_the_device_in_one_piece() {
     let lab = TestLab::without_daemons(&[2]);

@@ -1,7 +1,7 @@
 //! Data roots that the releases wrote, opened by this version.
 //!
 //! `fixtures/RELEASE/SHARING.tar.gz` has the data root of each host, the keys of etcd, and what the
-//! release showed of its objects. `make fixtures` writes them, once for each release.
+//! release showed of its objects. `make test-all PARTS=fixtures` writes them, once for each release.
 
 use std::path::{Path, PathBuf};
 
@@ -245,13 +245,13 @@ fn write(sharing: Sharing) {
 }
 
 #[test]
-#[ignore = "`make fixtures` runs it"]
+#[ignore = "`make test-all PARTS=fixtures` runs it"]
 fn write_swarm() {
     write(Sharing::Swarm);
 }
 
 #[test]
-#[ignore = "`make fixtures` runs it"]
+#[ignore = "`make test-all PARTS=fixtures` runs it"]
 fn write_other_clusters() {
     for sharing in [Sharing::SwarmStore, Sharing::Mesh, Sharing::ClusterStore] {
         write(sharing);
@@ -259,7 +259,7 @@ fn write_other_clusters() {
 }
 
 #[test]
-#[ignore = "`make fixtures` runs it"]
+#[ignore = "`make test-all PARTS=fixtures` runs it"]
 fn write_anywhere() {
     write(Sharing::Anywhere);
 }

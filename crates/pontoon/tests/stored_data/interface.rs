@@ -42,7 +42,7 @@ fn only_the_removed_names_of_newer_releases_count_as_announced() {
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn flags() {
     let before = flags_of(&last_release::read("docs/reference.md"));
     assert!(before.len() > 300, "{before:#?}");
@@ -76,19 +76,19 @@ fn flags_of(reference: &str) -> Lines {
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn routes_and_metrics_of_a_swarm() {
     compare(Sharing::Swarm);
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn routes_and_metrics_with_anywhere() {
     compare(Sharing::Anywhere);
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn routes_and_metrics_of_a_mesh() {
     compare(Sharing::Mesh);
 }

@@ -8,7 +8,7 @@ use crate::common::last_release;
 use crate::common::{Shell as _, TestLab, binary, wait_until};
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn plugin_keeps_networks_addresses_and_ports() {
     let lab = TestLab::without_daemons(&[2]);
     let [h1, outside] = lab.hosts();

@@ -1,5 +1,5 @@
 //! Replaces the program of the last release by this one, host by host, under running containers.
-//! `make upgrade-test` runs these tests.
+//! `make test-all PARTS=upgrade` runs these tests.
 
 use std::path::Path;
 use std::process::Command;
@@ -98,7 +98,7 @@ fn many_layered_image(dir: &Path, name: &str) {
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn swarm_manager_first() {
     let site = upgrade(Sharing::Swarm, [0, 1]);
     let [h1, h2] = &site.hosts;
@@ -127,43 +127,43 @@ fn swarm_manager_first() {
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn swarm_worker_first() {
     upgrade(Sharing::Swarm, [1, 0]).lab.assert_clean();
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn anywhere() {
     upgrade(Sharing::Anywhere, [0, 1]).lab.assert_clean();
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn two_managers() {
     upgrade(Sharing::Managers, [1, 0]).lab.assert_clean();
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn managers_with_an_external_store() {
     upgrade(Sharing::SwarmStore, [0, 1]).lab.assert_clean();
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn mesh() {
     upgrade(Sharing::Mesh, [0, 1]).lab.assert_clean();
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn mesh_whose_relay_is_first() {
     upgrade_relayed_mesh([0, 1, 2]);
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn mesh_whose_relay_is_last() {
     upgrade_relayed_mesh([2, 1, 0]);
 }
@@ -205,13 +205,13 @@ fn upgrade_relayed_mesh(order: [usize; 3]) {
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn cluster_store() {
     upgrade(Sharing::ClusterStore, [0, 1]).lab.assert_clean();
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn flannel_with_another_prefix() {
     for (backend, device) in [("udp", "flannel0"), ("vxlan", "flannel.1")] {
         let lab = TestLab::without_daemons(&[3]);
@@ -246,7 +246,7 @@ fn flannel_with_another_prefix() {
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn a_container_keeps_the_route_into_its_vpn() {
     let lab = TestLab::without_daemons(&[1]);
     let [host] = lab.hosts();
@@ -269,7 +269,7 @@ fn a_container_keeps_the_route_into_its_vpn() {
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn a_container_keeps_its_streams_and_its_log() {
     let lab = TestLab::without_daemons(&[1]);
     let [host] = lab.hosts();
@@ -318,7 +318,7 @@ fn a_container_keeps_its_streams_and_its_log() {
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn databases_keep_their_nodes_whichever_release_leads() {
     let lab = TestLab::without_daemons(&[3]);
     let hosts = lab.hosts();

@@ -1,4 +1,4 @@
-//! `--esp-format=docker`. `make vm` also runs this on a kernel with ESP.
+//! `--esp-format=docker`. `make test-all PARTS=vm` also runs this on a kernel with ESP.
 
 use std::time::{Duration, Instant};
 

@@ -103,7 +103,7 @@ fn a_move_misses_no_linked_folder_and_carries_no_disk_away() {
     h1.ok("docker service update -d --constraint-rm node.hostname==h2 app");
     let refusal = h1.sh(&pontoon("swarm move app --to h1")).stderr;
     assert!(
-        refusal.contains("outside the folder that moves"),
+        refusal.contains("outside the directory that moves"),
         "{refusal}"
     );
 
@@ -265,7 +265,7 @@ fn managers_from_a_backup_before_a_move_find_the_newest_copy() {
 
 /// Prints the rate of a move beside that of `tar` through a TCP pipe, and the pause. `MEGABYTES` and `RATE` set the size and the link.
 #[test]
-#[ignore = "make move-bench"]
+#[ignore = "make bench PARTS=moves"]
 fn beside_tar() {
     let setting =
         |name: &str, default: &str| std::env::var(name).unwrap_or_else(|_| default.into());

@@ -1,6 +1,6 @@
 //! SCTP on published ports, services' virtual IPs and the routing mesh.
 //!
-//! Skipped where the kernel has no SCTP sockets; `make vm` runs these tests on one that has them.
+//! Skipped where the kernel has no SCTP sockets; `make test-all PARTS=vm` runs these tests on one that has them.
 
 use crate::common::background::Background;
 use crate::common::container::{address, pid, resolve, run};

@@ -1,4 +1,4 @@
-//! Decides which connections a listener serves. `docs/limits.md` lists the limits of all listeners.
+//! Decides which connections a listener serves. `docs/limits.md` lists the limits that users meet.
 //!
 //! ```text
 //!   accept ──► Strangers ── authenticated ──► Clients

@@ -15,7 +15,7 @@ pub enum Problem {
     #[error("file is in use by another process")]
     InUse,
     /// Torn by a power cut, or changed by something else.
-    #[error("file is damaged ({0}): see \"A damaged database\" in the manual's disks.md")]
+    #[error("file is damaged ({0}): see \"A damaged database\" in the manual's daemon.md")]
     Damaged(String),
     #[error(
         "file has format {found}, but this version of Pontoon reads formats {oldest} to {current}: \

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-pub(crate) const REPLACED: &str = "is no longer the folder that the daemon has opened";
+pub(crate) const REPLACED: &str = "is no longer the directory that the daemon has opened";
 
 /// A device and an inode.
 type Identity = (u64, u64);
@@ -46,7 +46,7 @@ pub fn check_root(path: &Path) -> io::Result<()> {
     check("the data root", root, pinned)?;
     match FOLDER.get() {
         Some((folder, pinned)) if path == root || path.starts_with(folder) => {
-            check("the data root's folder", folder, pinned)
+            check("the data root's directory", folder, pinned)
         }
         _ => Ok(()),
     }

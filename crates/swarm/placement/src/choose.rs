@@ -452,7 +452,7 @@ impl<'a> Search<'a> {
                     .find(|(_, other)| other.has_data_at(path))
             {
                 warnings.push(format!(
-                    "{path} is an empty folder on node {name}, but not on node {}",
+                    "{path} is an empty directory on node {name}, but not on node {}",
                     other.name
                 ));
             } else if !is_expected && self.survey.own.paths.contains(path) {

@@ -92,7 +92,7 @@ fn read_rows(tx: &redb::ReadTransaction) -> Result<Option<Rows>, redb::Error> {
 
 /// Applies the log to the snapshot. With one manager, every entry on the disk is committed.
 fn replay(rows: Rows) -> Result<Applied, Error> {
-    let damaged = |what: &str| Error::Storage(format!("{what} of the former store is damaged"));
+    let damaged = |what: &str| Error::Storage(format!("{what} of the previous store is damaged"));
     let snapshot = rows.snapshot.as_ref();
     let restored = snapshot.map(|(meta, data)| restore(meta, data).ok_or(damaged("the snapshot")));
     let mut applied = restored.transpose()?.unwrap_or_default();
@@ -155,7 +155,7 @@ fn take_manager(applied: &mut Applied) -> Result<u64, Error> {
         Some((node.manager_status.take()?, node))
     });
     let (status, node) =
-        found.ok_or_else(|| Error::Storage("the former store names no manager".into()))?;
+        found.ok_or_else(|| Error::Storage("the previous store names no manager".into()))?;
     let member = pb::RaftMember {
         raft_id: status.raft_id,
         node_id: node.id.clone(),

@@ -1,4 +1,6 @@
 //! Attaches policy filters to links, and fills their maps.
+//!
+//! For a UDP flow that is older than the policy and has no conntrack entry, which side is the client is a guess.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -200,7 +202,7 @@ impl Kernel {
             tracing::warn!(
                 link = endpoint.link,
                 left_out,
-                "the policy filter has no room for all connections of a container"
+                "the policy filter has no space for all connections of a container"
             );
         }
         Ok(())

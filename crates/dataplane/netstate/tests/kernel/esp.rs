@@ -1,4 +1,4 @@
-//! Packets that the kernel encrypts. Skipped on kernels without ESP; `make vm` runs this on one that has it.
+//! Packets that the kernel encrypts. Skipped on kernels without ESP; `make test-all PARTS=vm` runs this on one that has it.
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,4 @@
-//! Links on a parent: macvlan, ipvlan and VLAN. A kernel without a kind must say so: `make vm` runs this on one that has
+//! Links on a parent: macvlan, ipvlan and VLAN. A kernel without a kind must say so: `make test-all PARTS=vm` runs this on one that has
 //! them all.
 
 use crate::common::*;

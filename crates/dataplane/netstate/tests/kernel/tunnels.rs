@@ -1,4 +1,4 @@
-//! Tunnels between hosts that route subnets: VXLAN, IPIP and WireGuard. A kernel without one of them must say so: `make vm`
+//! Tunnels between hosts that route subnets: VXLAN, IPIP and WireGuard. A kernel without one of them must say so: `make test-all PARTS=vm`
 //! runs this on one that has them all.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

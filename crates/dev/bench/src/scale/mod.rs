@@ -1,4 +1,4 @@
-//! Large hosts and large swarms: `make scale`.
+//! Large hosts and large swarms: `make bench PARTS=scale`.
 //!
 //! ```text
 //!   h1 manager ◄── sessions ──┐

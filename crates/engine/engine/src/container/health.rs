@@ -1,4 +1,6 @@
 //! Health checks: runs the check's command in the container at intervals, and derives the health status.
+//!
+//! Unlike in Docker, a check that the host cannot run does not count, because the container is not at fault.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

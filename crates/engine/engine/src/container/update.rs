@@ -45,7 +45,7 @@ impl Engine {
         self.inner.save(&container)?.await?;
         let folder = self.inner.data_dir(&container.id);
         if let Err(error) = tool_files::describe(&folder, &container.id, &container.record()) {
-            tracing::warn!(id = container.id, %error, "monitoring tools keep the container's former name");
+            tracing::warn!(id = container.id, %error, "monitoring tools keep the container's previous name");
         }
         self.inner
             .event(&container, "rename", &[("oldName", format!("/{old}"))]);

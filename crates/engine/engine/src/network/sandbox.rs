@@ -116,7 +116,7 @@ impl Inner {
                 let request = with_links(request, &record);
                 match self.networks.disconnect(&id, "bridge", true).await {
                     Ok(()) => moving.push((record.state.started_at, id, request)),
-                    Err(error) => tracing::warn!(id, %error, "cannot leave the former subnet"),
+                    Err(error) => tracing::warn!(id, %error, "cannot leave the previous subnet"),
                 }
             }
         }

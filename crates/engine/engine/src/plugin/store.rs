@@ -66,7 +66,7 @@ impl PluginFolder {
             folder.finish_upgrade()?;
             let path = folder.0.join(RECORD);
             let what = format!(
-                "read {} (move its folder away to start without this plugin)",
+                "read {} (move its directory away to start without this plugin)",
                 path.display()
             );
             match disk::json::load::<PluginRecord>(&path).doing(&what)? {

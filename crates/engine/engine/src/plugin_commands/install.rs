@@ -178,7 +178,7 @@ impl Engine {
 
     /// Creates a temporary folder with the [`staged`] plugin in it.
     fn stage(&self) -> Result<TempFolder> {
-        let what = "create a folder for the plugin";
+        let what = "create a directory for the plugin";
         let temporary = TempFolder::new(&self.inner.tmp, "plugin-").doing(what)?;
         disk::create_dirs(&staged(&temporary).blobs(), 0o700).doing(what)?;
         Ok(temporary)
@@ -337,14 +337,14 @@ fn build(temporary: &TempFolder, archive: Chunks) -> Result<PluginRecord> {
     let text = disk::decode_text(&bytes);
     if text.is_empty() {
         return Err(Error::invalid(
-            "config not found: the plugin's folder needs a config.json",
+            "config not found: the plugin's directory needs a config.json",
         ));
     }
     let mut config = parse_config(text.as_bytes())?;
     let rootfs = context.join("rootfs");
     if !rootfs.symlink_metadata().is_ok_and(|file| file.is_dir()) {
         return Err(Error::invalid(
-            "no rootfs found: the plugin's folder needs a folder rootfs",
+            "no rootfs found: the plugin's directory needs a directory rootfs",
         ));
     }
     disk::rename(&rootfs, &folder.rootfs(), disk::Survives::Crash).doing(what)?;

@@ -246,7 +246,7 @@ fn lookup<'a>(specs: &'a [Vec<Spec>], name: &str) -> Result<Option<(&'a Spec, &'
 fn load(dir: &Path, faults: &mut Vec<String>) -> Vec<Spec> {
     let entries = disk::entries(dir).unwrap_or_else(|error| {
         faults.push(format!(
-            "cannot read the CDI folder {}: {error}",
+            "cannot read the CDI directory {}: {error}",
             dir.display()
         ));
         Vec::new()

@@ -61,7 +61,7 @@ pub(super) async fn ensure_route(
         }
         info!(
             route = name,
-            "deleting the route of the subnet's former host"
+            "deleting the route of the subnet's previous host"
         );
         api.change("delete a route", Method::DELETE, &route, None)
             .await?;

@@ -1,5 +1,7 @@
 //! Rows of the routing mesh: from the host's published ports to this node's ingress sandbox, from there to tasks on any node,
 //! and in the tasks' own namespaces.
+//!
+//! If a load balancer connects to several nodes from one source port, the task sees different source ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -63,7 +63,7 @@ pub(crate) fn update_resolver(context: &Context, container: &str) {
 /// Returns once all resolvers answer from the present zones and settings.
 pub(crate) async fn tell_resolvers(context: &Context) -> dns::Stats {
     let served = serve(context, Vec::new()).await.inspect_err(|error| {
-        tracing::error!(%error, "the containers' resolvers keep their former names");
+        tracing::error!(%error, "the containers' resolvers keep their previous names");
     });
     served.unwrap_or_default().stats
 }

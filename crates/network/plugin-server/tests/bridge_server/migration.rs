@@ -71,7 +71,7 @@ fn udp_port() -> SandboxSpec {
 }
 
 /// Leaves a container with a published port in the kernel, and only the files of an earlier release on the disk.
-/// Today's server makes the kernel's objects. `make upgrade-test` takes them over from the last release's.
+/// Today's server makes the kernel's objects. `make test-all PARTS=upgrade` takes them over from the last release's.
 async fn run_earlier_release(number: &str) {
     let server = RunningServer::start().await;
     let plugin = client().await;

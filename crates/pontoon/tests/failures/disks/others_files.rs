@@ -39,12 +39,12 @@ fn a_disk_that_is_mounted_after_the_start_is_not_changed() {
         "swarm init --advertise-addr eth0",
     ] {
         let output = h1.sh(&with_roots(&h1, &format!("docker {command}")));
-        let is_refused = output.status != 0 && output.stderr.contains("is no longer the folder");
+        let is_refused = output.status != 0 && output.stderr.contains("is no longer the directory");
         assert!(is_refused, "{command}: {output:?}");
     }
     assert!(h1.sh("docker info").stderr.contains("restart the daemon"));
     let doctor = h1.sh(&format!("{} doctor", binary().display())).stdout;
-    assert!(doctor.contains("is no longer the folder"), "{doctor}");
+    assert!(doctor.contains("is no longer the directory"), "{doctor}");
     h1.stop_daemon().unwrap();
     assert_eq!(files(), before);
 
@@ -97,7 +97,7 @@ fn files_without_a_record_and_mounts_of_others_stay() {
 
     ok("mkdir -p $DATA.late/outer/_data && mount --bind $DATA.late $DATA/volumes");
     let refused = h1.sh("docker volume prune -af").stderr;
-    assert!(refused.contains("is no longer the folder"), "{refused}");
+    assert!(refused.contains("is no longer the directory"), "{refused}");
     ok("ls $DATA/volumes/outer/_data && umount $DATA/volumes");
 
     ok(

@@ -1,4 +1,4 @@
-//! `make soak`: seeded random faults under steady traffic, in each way that hosts share a network.
+//! `make test-all PARTS=soak`: seeded random faults under steady traffic, in each way that hosts share a network.
 //!
 //! `MINUTES` and `SEED` choose the length and the faults, `STORE` the server of `external_store` (etcd, consul or zk).
 //! `FAULTS="Cut SlowLink"` leaves out all other kinds.
@@ -37,31 +37,31 @@ fn soak(mode: Mode) {
 }
 
 #[test]
-#[ignore = "make soak"]
+#[ignore = "make test-all PARTS=soak"]
 fn swarm() {
     soak(Mode::Swarm);
 }
 
 #[test]
-#[ignore = "make soak"]
+#[ignore = "make test-all PARTS=soak"]
 fn anywhere() {
     soak(Mode::Anywhere);
 }
 
 #[test]
-#[ignore = "make soak"]
+#[ignore = "make test-all PARTS=soak"]
 fn mesh() {
     soak(Mode::Mesh);
 }
 
 #[test]
-#[ignore = "make soak"]
+#[ignore = "make test-all PARTS=soak"]
 fn external_store() {
     soak(Mode::Store);
 }
 
 #[test]
-#[ignore = "make soak"]
+#[ignore = "make test-all PARTS=soak"]
 fn flannel() {
     soak(Mode::Flannel);
 }

@@ -6,7 +6,7 @@
 //!   differences.rs  what may differ, and why
 //! ```
 //!
-//! `make twin PLUGINS=200` plays that many histories, from the seed `FIRST` on.
+//! `make test-all PARTS=plugin-twin` plays that many histories, from the seed `FIRST` on.
 
 mod differences;
 mod recorder;
@@ -229,7 +229,7 @@ fn plugins_get_the_calls_that_dockerd_sends() {
 }
 
 #[test]
-#[ignore = "make twin PLUGINS=200"]
+#[ignore = "make test-all PARTS=plugin-twin"]
 fn many_seeds() {
     play_seeds(setting("FIRST", 1), setting("PLUGINS", 200));
 }

@@ -36,7 +36,7 @@ fn the_page_leads_to_a_database_behind_nat_and_back_to_plain_docker() {
 }
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn the_page_of_the_last_release_still_works() {
     follow_page(&last_release::read("docs/beside-docker.md"));
 }

@@ -211,7 +211,7 @@ fn random_histories_pass_the_audit() {
 }
 
 #[test]
-#[ignore = "make soak runs it"]
+#[ignore = "make test-all PARTS=soak runs it"]
 fn beside_docker() {
     play(Duration::from_secs(60) * soak_minutes());
 }

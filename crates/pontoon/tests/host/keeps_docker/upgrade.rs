@@ -5,7 +5,7 @@ use crate::common::last_release;
 use crate::common::{Shell as _, eventually_eq};
 
 #[test]
-#[ignore = "`make upgrade-test` runs it"]
+#[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn hosts_are_upgraded_one_by_one_and_a_failed_upgrade_is_undone() {
     let Some(lab) = lab(2) else { return };
     let [h1, h2] = lab.hosts();
@@ -29,7 +29,7 @@ fn hosts_are_upgraded_one_by_one_and_a_failed_upgrade_is_undone() {
     // Only the old program passes this check.
     m1.ok("cd /etc/systemd/system && mkdir pontoon-mesh.service.d && \
          printf '[Service]\\nExecStartPre=cmp /old /usr/local/bin/pontoon\\n' >pontoon-mesh.service.d/old.conf");
-    assert_refused(&m1, &upgrade("localhost"), "The former program runs again");
+    assert_refused(&m1, &upgrade("localhost"), "The previous binary runs again");
     works();
     m1.ok("rm -r /etc/systemd/system/pontoon-mesh.service.d");
 

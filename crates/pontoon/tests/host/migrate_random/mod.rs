@@ -127,7 +127,7 @@ fn run_seeds(first: u64, count: u64, jobs: u64) {
             failed
                 .lock()
                 .unwrap()
-                .push(format!("make migrate-test FIRST={seed} SEEDS=1"));
+                .push(format!("make test-all PARTS=migrate FIRST={seed} SEEDS=1"));
             vec!["failed".into()]
         });
         println!("seed {seed}: {}", outcomes.join("; "));
@@ -170,7 +170,7 @@ fn current_dockerd_with_containerds_store() {
 }
 
 #[test]
-#[ignore = "make migrate-test runs it"]
+#[ignore = "make test-all PARTS=migrate runs it"]
 fn many_seeds() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     run_seeds(number("FIRST", 1), number("SEEDS", 50), number("JOBS", 4));

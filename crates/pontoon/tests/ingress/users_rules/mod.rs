@@ -1,7 +1,7 @@
 //! Tests that a user's own routes and firewall rules have the same effect as under Docker. Each table has a row for a user's set-up
 //! and a column for each path of packets, and is checked again after each event on the host.
 //!
-//! The tables also run against dockerd: `PONTOON_E2E_ENGINE=docker scripts/vm scripts/each-test <this program> users_rules::`.
+//! The tables also run against dockerd: `PONTOON_E2E_ENGINE=docker scripts/vm scripts/test/each <this program> users_rules::`.
 
 mod in_container;
 mod on_host;

@@ -7,13 +7,13 @@ use crate::common::background::Background;
 use crate::common::{Shell as _, TestLab};
 
 #[test]
-#[ignore = "make kubernetes-test"]
+#[ignore = "make test-all PARTS=kubernetes"]
 fn the_manifest_runs_with_kube_proxy_in_iptables() {
     the_manifest_runs("iptables");
 }
 
 #[test]
-#[ignore = "make kubernetes-test"]
+#[ignore = "make test-all PARTS=kubernetes"]
 fn the_manifest_runs_with_kube_proxy_in_nftables() {
     the_manifest_runs("nftables");
 }
@@ -33,11 +33,15 @@ fn the_manifest_runs(proxy_mode: &str) {
         let line = format!(
             "env PATH={}:$PATH unshare --mount {} {} {} {} {} {proxy_mode}",
             programs(),
-            repository("scripts/kubernetes-node"),
+            repository("scripts/test/kubernetes-node"),
             host.dir().display(),
             host.name,
             host.cgroup(),
-            repository("target/image/pontoon.tar")
+            repository(concat!(
+                "target/dist/pontoon-",
+                env!("CARGO_PKG_VERSION"),
+                "-image.tar"
+            ))
         );
         (Background::start_for(900, &host, &line), host)
     });
@@ -75,7 +79,7 @@ fn the_manifest_runs(proxy_mode: &str) {
     for (prompt, step) in steps {
         println!("{prompt}$ {step}");
         match prompt {
-            // The Makefile has done that.
+            // `scripts/test/all` has done that.
             "build" => {}
             "admin" => print!("{}", administrator(step)),
             _ => {
@@ -83,7 +87,7 @@ fn the_manifest_runs(proxy_mode: &str) {
                     host.ok(&format!(
                         "nsenter -m -t $(pgrep -P {}) sh -c 'cd {} && {step}'",
                         node.id(),
-                        repository("target/image")
+                        repository("target/dist")
                     ));
                 }
             }

@@ -16,7 +16,7 @@ pub fn start_flanneld(node: &mut Node, config: &serde_json::Value) {
 }
 
 #[test]
-#[ignore = "make kubernetes-test"]
+#[ignore = "make test-all PARTS=kubernetes"]
 fn nodes_move_from_flanneld_and_back() {
     if flanneld().is_none() {
         return lab::skip("FLANNELD does not name flannel's program");

@@ -115,6 +115,6 @@ async fn damaged_store_is_refused_and_kept() {
     log[3].truncate(20);
     write(dir.path(), &log);
     let error = open(dir.path()).await.err().unwrap().to_string();
-    assert!(error.contains("entry 3 of the former store"), "{error}");
+    assert!(error.contains("entry 3 of the previous store"), "{error}");
     assert!(has_secret_in_the_clear(dir.path()));
 }

@@ -122,7 +122,7 @@ impl Cluster {
         {
             self.replace_switch(trial, start, start).await?;
             return Err(Error::conflict(format!(
-                "{problem}. The switch stays as it was ({}): mend this, or use --force",
+                "{problem}. The switch stays as it was ({}): fix this, or use --force",
                 start.phase
             )));
         }

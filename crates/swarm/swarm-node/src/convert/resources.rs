@@ -1,4 +1,6 @@
 //! CPUs, memory and generic resources. Generic resources are counted (`ssd=3`) or named (`gpu=UUID1`).
+//!
+//! Reserving one particular device (`NamedResourceSpec`) needs the API and Pontoon's managers.
 
 use std::collections::BTreeMap;
 

@@ -133,7 +133,7 @@ pub async fn check_inside(inner: PathBuf, outer: PathBuf) -> Result<()> {
             return Ok(());
         }
         Err(std::io::Error::other(format!(
-            "{} leads to {}, outside the folder that moves: mount it by that path",
+            "{} leads to {}, outside the directory that moves: mount it by that path",
             inner.display(),
             real.components().as_path().display()
         )))

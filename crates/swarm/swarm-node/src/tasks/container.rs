@@ -1,4 +1,6 @@
 //! The task that runs a service's container on this node.
+//!
+//! Unlike in Docker, an unhealthy task has failed even if it exits with 0 when it is stopped, so that `on-failure` replaces it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

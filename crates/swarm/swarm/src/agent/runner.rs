@@ -95,7 +95,7 @@ impl Runner {
                     if state == TaskState::Starting
                         && let Some(mut slots) = self.slots.blocks(&self.task)
                     {
-                        self.show_progress("waits for the former task of its slot to stop");
+                        self.show_progress("waits for the previous task of its slot to stop");
                         tokio::select! {
                             _ = slots.changed() => {}
                             Ok(()) = self.desired.changed() => {}

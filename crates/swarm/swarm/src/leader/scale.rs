@@ -1,4 +1,4 @@
-//! Measures a manager with thousands of nodes, whose agents are simulated: `make scale`.
+//! Measures a manager with thousands of nodes, whose agents are simulated: `make bench PARTS=scale`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

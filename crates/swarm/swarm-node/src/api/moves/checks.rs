@@ -99,7 +99,7 @@ pub async fn parcels(cluster: &Cluster, view: &State, plan: &Plan) -> Result<Vec
         };
         if outer_from != from {
             return Err(Error::conflict(format!(
-                "{outer} is on node {}, but {place} is on node {}: copy that into the outer folder, and use `pontoon swarm release --to`",
+                "{outer} is on node {}, but {place} is on node {}: copy that into the outer directory, and use `pontoon swarm release --to`",
                 homes::node_name(view, outer_from),
                 homes::node_name(view, from)
             )));
@@ -138,7 +138,7 @@ pub async fn parcels(cluster: &Cluster, view: &State, plan: &Plan) -> Result<Vec
     }
     if all.len() > MAX_PARCELS {
         return Err(Error::conflict(format!(
-            "one move takes at most {MAX_PARCELS} volumes and folders, but this one has {}: move one slot at a time",
+            "one move takes at most {MAX_PARCELS} volumes and directories, but this one has {}: move one slot at a time",
             all.len()
         )));
     }
