@@ -25,7 +25,7 @@ pub async fn check(report: &mut Report, host: &str, settings: Option<&Settings>)
         let command = &port.opening_command;
         if is_bypassed {
             let text = format!(
-                "strangers reach port {name}, which the host's firewall would close without firewall-policy=always"
+                "unknown clients reach port {name}, which the host's firewall would close without firewall-policy=always"
             );
             report.warning(
                 CHECK,

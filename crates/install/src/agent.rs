@@ -144,7 +144,7 @@ fn has_engine() -> bool {
 async fn running_release() -> Result<String> {
     if beside_docker::is_installed() {
         let installed = host::installed_release();
-        return installed.context("its program does not start: run pontoon mesh add with it");
+        return installed.context("its binary does not start: run pontoon mesh add with it");
     }
     let info = info().await?;
     let running = release(&info.server_version);

@@ -135,7 +135,7 @@ pub use nftables::forward_filters::{HostFilters, dropping_forward_chains};
 pub use nftables::input_firewall::InputFirewall;
 pub use nftables::owned::OwnedTable;
 pub use nftables::trace::Trace;
-pub use outside_routes::{OutsideRoute, OutsideRoutes};
+pub use outside_routes::{Exit, OutsideRoute, OutsideRoutes};
 pub use own_address::{ADDRESS_CHECK, address_change, has_address};
 pub use path_mtu::flush_path_mtus;
 pub use preview::{host_tables, preview};

@@ -25,7 +25,7 @@ impl Action {
     pub async fn choose(remote: &mut Remote, platform: &Platform) -> Result<Self> {
         Ok(
             match serde_json::from_value(remote.ask(Request::Inspect).await?)? {
-                Installed::Current => Self::Nothing("this program"),
+                Installed::Current => Self::Nothing("this binary"),
                 Installed::Program => Self::ReplaceProgram,
                 Installed::Package { format } => Self::InstallPackage {
                     file: platform.package(&format)?,

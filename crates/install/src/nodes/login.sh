@@ -33,8 +33,8 @@ program=/usr/local/bin/pontoon
 if ! has_digest $program; then
   program=./pontoon
   say '"WantsProgram"'
-  head -c "$length" >$program || fail "/usr/local has no room for the program"
-  has_digest $program || fail "the program has not arrived whole"
+  head -c "$length" >$program || fail "/usr/local has no space for the binary"
+  has_digest $program || fail "the binary has not arrived whole"
   chmod 700 $program
   [ -x $program ] || fail "/usr/local is mounted with noexec"
 fi

@@ -48,14 +48,16 @@ const BOOT: Table = Table::new("boot");
 const SAVED: Format = Format {
     oldest: 1,
     current: 2,
-    migrate: |transaction, _from| disk::rewrite_json(transaction, NETWORKS, remove_vxlan_ids),
+    migrate: Some(|transaction, _from| disk::rewrite_json(transaction, NETWORKS, remove_vxlan_ids)),
 };
 
 /// Format of `live.redb`. Format 1 had a peer's `address` and `address_v6` where format 2 has `destinations`.
 const LIVE: Format = Format {
     oldest: 1,
     current: 2,
-    migrate: |transaction, _from| disk::rewrite_json(transaction, PEERS, destinations_of_peer),
+    migrate: Some(|transaction, _from| {
+        disk::rewrite_json(transaction, PEERS, destinations_of_peer)
+    }),
 };
 
 pub(crate) struct Records {

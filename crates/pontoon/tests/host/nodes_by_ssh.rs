@@ -1,7 +1,5 @@
 //! `pontoon node`, against servers with a real sshd, sudo, apt and systemd.
 
-use std::path::Path;
-
 use lab::{Host, Router};
 
 use crate::admin::Admin;
@@ -12,7 +10,7 @@ use crate::common::swarm::{create_overlay, run_overlay_pair, swarm_init, swarm_j
 use crate::common::{
     Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_daemon, wait_until,
 };
-use crate::machine::{Machine, pack, run_patiently};
+use crate::machine::{pack, run_patiently};
 
 const NODES: &str = "docker node ls --format '{{.Hostname}} {{.Status}} {{.Availability}} {{.ManagerStatus}}' | sort | xargs";
 

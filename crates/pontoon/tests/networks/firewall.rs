@@ -147,7 +147,10 @@ fn an_upgrade_keeps_ports_open_that_the_firewall_would_close() {
     eventually_eq(10, true, || reaches(&h2, &port));
     let doctor = h1.sh(&format!("{} doctor", binary().display())).stdout;
     assert!(doctor.contains("has kept firewall-policy"), "{doctor}");
-    assert!(doctor.contains("strangers reach port 8080/tcp"), "{doctor}");
+    assert!(
+        doctor.contains("unknown clients reach port 8080/tcp"),
+        "{doctor}"
+    );
     assert!(reaches(&h2, &port));
 
     std::fs::write(&kept, "{}").unwrap();

@@ -85,6 +85,7 @@ impl Database {
         self.with(|redb| {
             let transaction = redb.begin_write()?;
             let value = f(&transaction)?;
+            self.options.format.stamp(&transaction)?;
             transaction.commit()?;
             Ok(value)
         })

@@ -7,6 +7,8 @@ use crate::table::Table;
 
 const FORMAT: TableDefinition<(), u32> = TableDefinition::new("format");
 
+type Migration = fn(&WriteTransaction, from: u32) -> Result<(), redb::Error>;
+
 /// The formats of a file that this version can read.
 #[derive(Clone, Copy)]
 pub struct Format {
@@ -14,7 +16,10 @@ pub struct Format {
     /// The one that it writes.
     pub current: u32,
     /// Rewrites tables of an older format. Runs in the transaction that stores the new number.
-    pub migrate: fn(&WriteTransaction, from: u32) -> Result<(), redb::Error>,
+    ///
+    /// Without it, all formats have the same tables, and a file gets the new number with its next change. Until then, the previous
+    /// release can still open it.
+    pub migrate: Option<Migration>,
 }
 
 impl Format {
@@ -22,7 +27,7 @@ impl Format {
     pub const FIRST: Self = Self {
         oldest: 1,
         current: 1,
-        migrate: |_, _| Ok(()),
+        migrate: None,
     };
 
     pub(crate) fn check_or_migrate(self, redb: &redb::Database) -> Result<(), Problem> {
@@ -39,15 +44,24 @@ impl Format {
                 current: self.current,
             });
         }
-        if stored == Some(self.current) {
+        if stored == Some(self.current) || found != self.current && self.migrate.is_none() {
             return Ok(());
         }
         let transaction = redb.begin_write()?;
-        if found != self.current {
-            (self.migrate)(&transaction, found)?;
+        if let Some(migrate) = self.migrate.filter(|_| found != self.current) {
+            migrate(&transaction, found)?;
         }
-        transaction.open_table(FORMAT)?.insert((), self.current)?;
+        self.stamp(&transaction)?;
         Ok(transaction.commit()?)
+    }
+
+    /// Stores the current number, unless the file has it.
+    pub(crate) fn stamp(self, transaction: &WriteTransaction) -> Result<(), redb::Error> {
+        let mut table = transaction.open_table(FORMAT)?;
+        if table.get(())?.map(|format| format.value()) != Some(self.current) {
+            table.insert((), self.current)?;
+        }
+        Ok(())
     }
 }
 

@@ -46,7 +46,7 @@ pub fn check_root(path: &Path) -> io::Result<()> {
     check("the data root", root, pinned)?;
     match FOLDER.get() {
         Some((folder, pinned)) if path == root || path.starts_with(folder) => {
-            check("the data root's directory", folder, pinned)
+            check("the path", folder, pinned)
         }
         _ => Ok(()),
     }

@@ -103,12 +103,12 @@ fn older_format_is_migrated_or_refused() {
     let migrates = Format {
         oldest: 1,
         current: 2,
-        migrate: |transaction, from| {
+        migrate: Some(|transaction, from| {
             assert_eq!(from, 1);
             let mut rows = transaction.open_table(ANIMALS.definition())?;
             rows.insert("cat", b"5".as_slice())?;
             Ok(())
-        },
+        }),
     };
     for _ in 0..2 {
         let migrated = Database::open(&path, with(migrates)).unwrap();

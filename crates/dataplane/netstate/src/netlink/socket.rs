@@ -162,10 +162,15 @@ impl Socket {
     }
 
     /// Returns all replies to a dump request. Repeats the request if the kernel's table changed in between.
-    pub fn dump(&mut self, mut message: Msg) -> Result<Vec<Reply>, Nack> {
+    pub fn dump(&mut self, message: Msg) -> Result<Vec<Reply>, Nack> {
+        self.dump_at_most(usize::MAX, message)
+    }
+
+    /// Fails with `E2BIG` if there are more objects. The socket is of no use afterwards.
+    pub fn dump_at_most(&mut self, most: usize, mut message: Msg) -> Result<Vec<Reply>, Nack> {
         message.add_flags(wire::DUMP);
         for _ in 0..DUMP_TRIES {
-            let (replies, interrupted) = self.dump_once(&message)?;
+            let (replies, interrupted) = self.dump_once(most, &message)?;
             if !interrupted {
                 return Ok(replies);
             }
@@ -173,7 +178,7 @@ impl Socket {
         Err(Errno::INTR.into())
     }
 
-    fn dump_once(&mut self, message: &Msg) -> Result<(Vec<Reply>, bool), Nack> {
+    fn dump_once(&mut self, most: usize, message: &Msg) -> Result<(Vec<Reply>, bool), Nack> {
         self.send(std::slice::from_ref(message))?;
         let (mut replies, mut interrupted) = (Vec::new(), false);
         loop {
@@ -188,6 +193,7 @@ impl Socket {
                         Some(code) => Err(errno(code).into()),
                     }),
                     wire::ERROR => Some(nack(raw).map_or(Ok(()), Err)),
+                    _ if replies.len() == most => Some(Err(Errno::TOOBIG.into())),
                     kind => {
                         replies.push((kind, raw.body.to_vec()));
                         None

@@ -265,7 +265,10 @@ pub fn dump_all() -> Msg {
 /// Returns the destination of a route in the main table that covers much of the internet. Private ranges are narrower.
 pub fn outside_destination(body: &[u8]) -> Option<IpNet> {
     const WIDEST_PRIVATE_PREFIX: u8 = 7;
-    let [family, prefix, _, _, table, ..] = *body.first_chunk::<RTMSG>()?;
+    // A route for only some sources, or for one TOS, does not count.
+    let [family, prefix, 0, 0, table, ..] = *body.first_chunk::<RTMSG>()? else {
+        return None;
+    };
     let default = match family {
         AF_INET => IpNet::V4(Ipv4Net::default()),
         AF_INET6 => IpNet::V6(Ipv6Net::default()),

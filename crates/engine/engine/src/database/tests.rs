@@ -129,11 +129,21 @@ async fn fields_of_a_newer_version_are_kept() {
 }
 
 #[tokio::test]
-async fn the_previous_release_refuses_a_file_that_this_one_has_opened() {
+async fn the_previous_release_opens_the_file_until_this_one_changes_it() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("engine.redb");
     drop(Database::open(&path, Options::default()).unwrap());
     Records::open(&path).unwrap().0.close().await.unwrap();
+    drop(Database::open(&path, Options::default()).unwrap());
+
+    let store = Records::open(&path).unwrap().0;
+    let write = Write {
+        table: REFERENCES,
+        key: "app:1".into(),
+        value: None,
+    };
+    store.write(vec![write]).await.unwrap();
+    store.close().await.unwrap();
     let refusal = Database::open(&path, Options::default()).err().unwrap();
     assert!(refusal.to_string().contains("format 2"), "{refusal}");
 }

@@ -130,6 +130,7 @@ pub(super) async fn follow_self_managed(context: Weak<Context>, changed: Arc<Not
         if !*context.is_restored.borrow() {
             continue;
         }
+        let begin = Instant::now();
         let tracked = track_routed_flows(&context).await;
         let followed = follow_return_paths(&context, &mut paths).await;
         timeout = paths.poll_timeout();
@@ -137,7 +138,7 @@ pub(super) async fn follow_self_managed(context: Weak<Context>, changed: Arc<Not
             timeout = timeout.or(Some(Instant::now() + RETRY));
         }
         drop(context);
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep((begin.elapsed() * 10).clamp(PAUSE, RETRY)).await;
     }
 }
 
@@ -209,7 +210,8 @@ fn return_links(state: &State, sandbox: &Sandbox) -> Vec<(String, bool)> {
 
 async fn read_return_path(context: &Context, task: &str) -> Result<ReturnPath> {
     // A connect or disconnect may be moving the default route.
-    let _lock = context.lock_sandbox(task).await;
+    let lock = tokio::time::timeout(PAUSE, context.lock_sandbox(task));
+    let _lock = lock.await.map_err(Error::system)?;
     let (ns, links) = {
         let state = context.state();
         let sandbox = state.sandbox(task)?;
@@ -218,8 +220,12 @@ async fn read_return_path(context: &Context, task: &str) -> Result<ReturnPath> {
     let Some(ns) = ns else {
         return Ok(ReturnPath::Intact);
     };
-    let outside = context.run_in(&ns, OutsideRoutes::read).await?;
-    let outside = outside.map_err(Error::system)?;
+    let names = Vec::from_iter(links.iter().map(|(link, _)| link.clone()));
+    let outside = context.run_in(&ns, move || OutsideRoutes::read(&names));
+    // Only a router has too many routes, and it chooses the way of its answers itself.
+    let Some(outside) = outside.await?.map_err(Error::system)? else {
+        return Ok(ReturnPath::Diverted);
+    };
     let paths = links
         .iter()
         .map(|(link, v6)| ReturnPath::of(&outside, link, *v6));

@@ -304,6 +304,7 @@ async fn roll_back(
     context
         .state()
         .release_difference(failed.as_ref(), before.as_ref());
+    context.self_managed_changed.notify_one();
     if let Err(error) = update_port_relay(context, container).await {
         tracing::warn!(container, %error, "the port relay still serves ports of a failed change");
     }

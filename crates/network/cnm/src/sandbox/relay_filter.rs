@@ -78,7 +78,7 @@ async fn update_filter<'a>(
         && context.run_in(&Ns::Host, has_ipv6).await.unwrap_or(true)
     {
         let outcome = if can_probe(context) {
-            "count as strangers from 240.6.0.0/16 for"
+            "count as unknown clients from 240.6.0.0/16 for"
         } else if context.config.firewall.ipv4 {
             "are refused, because this host cannot let them pass"
         } else {
@@ -109,7 +109,7 @@ async fn update_filter<'a>(
     let (input, forward) = needs_ipv4_rules(context, &seen);
     if input {
         warnings.push(format!(
-            "{PREFIX} count as strangers from 240.6.0.0/16 for the firewall's IPv4 input rules. To decide by their own addresses, add the same rules for IPv6."
+            "{PREFIX} count as unknown clients from 240.6.0.0/16 for the firewall's IPv4 input rules. To decide by their own addresses, add the same rules for IPv6."
         ));
     }
     if (input || forward) && can_probe(context) {

@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use netstate::{OutsideRoute, OutsideRoutes};
+use netstate::{Exit, OutsideRoute, OutsideRoutes};
 use tokio::time::Instant;
 
-/// How long a default route may be missing. Scripts and DHCP clients delete it before they add it again.
+/// How long a path may be in doubt. Scripts and DHCP clients delete the default route before they add it again.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// The way of a task's answers to outside clients, from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ReturnPath {
     Intact,
-    Missing,
+    /// The default route is missing or drops packets, or a routing rule may lead some answers elsewhere.
+    InDoubt,
+    /// A route leads them to another link.
     Diverted,
 }
 
@@ -24,20 +26,22 @@ impl ReturnPath {
         let mut routes = Vec::from_iter(outside.routes.iter().filter(is_of_family));
         routes.sort_by_key(|route| (route.dst, route.rank));
         routes.dedup_by_key(|route| route.dst);
-        // A rule may lead the answers to some clients elsewhere, so any rule counts.
-        if outside.has_foreign_rules || routes.iter().any(|r| r.link.as_deref() != Some(link)) {
-            Self::Diverted
-        } else if routes.iter().any(|route| route.dst.prefix_len() == 0) {
+        let own = Exit::Link(link.to_owned());
+        let mut others = routes.iter().filter(|route| route.exit != own).peekable();
+        let has_default = routes.iter().any(|route| route.dst.prefix_len() == 0);
+        if has_default && others.peek().is_none() && !outside.has_foreign_rules {
             Self::Intact
+        } else if others.any(|route| route.exit != Exit::Unknown) {
+            Self::Diverted
         } else {
-            Self::Missing
+            Self::InDoubt
         }
     }
 }
 
 #[derive(Default)]
 pub(crate) struct ReturnPaths {
-    /// When each task without a default route has to have one again.
+    /// When each path that is in doubt counts as lost.
     deadlines: BTreeMap<String, Instant>,
 }
 
@@ -50,10 +54,10 @@ impl ReturnPaths {
             let deadline = previous.get(&task).copied().unwrap_or(now + GRACE);
             match path {
                 ReturnPath::Intact => {}
-                ReturnPath::Missing if now < deadline => {
-                    drop(self.deadlines.insert(task, deadline))
+                ReturnPath::InDoubt if now < deadline => {
+                    self.deadlines.insert(task, deadline);
                 }
-                ReturnPath::Missing | ReturnPath::Diverted => lost.push(task),
+                ReturnPath::InDoubt | ReturnPath::Diverted => lost.push(task),
             }
         }
         lost
@@ -67,7 +71,7 @@ impl ReturnPaths {
 
 #[cfg(test)]
 mod tests {
-    use super::ReturnPath::{Diverted, Intact, Missing};
+    use super::ReturnPath::{Diverted, InDoubt, Intact};
     use super::*;
 
     /// Each route is `DESTINATION LINK METRIC`, where the link `-` drops packets.
@@ -78,7 +82,11 @@ mod tests {
             };
             OutsideRoute {
                 dst: dst.parse().unwrap(),
-                link: (link != "-").then(|| link.into()),
+                exit: match link {
+                    "-" => Exit::Unknown,
+                    "tun0" => Exit::OtherLink,
+                    _ => Exit::Link(link.into()),
+                },
                 rank: (metric.parse().unwrap(), 0),
             }
         };
@@ -95,33 +103,34 @@ mod tests {
             ("0.0.0.0/0 tun0 50, 0.0.0.0/0 eth1 0", Intact),
             ("0.0.0.0/0 eth1 0, 0.0.0.0/0 tun0 0", Intact),
             ("0.0.0.0/0 eth1 0, ::/0 tun0 1", Intact),
-            ("", Missing),
-            ("::/0 eth1 0", Missing),
+            ("", InDoubt),
+            ("::/0 eth1 0", InDoubt),
             ("0.0.0.0/0 tun0 0, 0.0.0.0/0 eth1 0", Diverted),
             ("0.0.0.0/0 eth1 0, 128.0.0.0/1 tun0 9", Diverted),
-            ("0.0.0.0/0 - 0", Diverted),
+            ("0.0.0.0/0 - 0", InDoubt),
+            ("0.0.0.0/0 - 9, 0.0.0.0/0 eth1 0", Intact),
         ] {
             assert_eq!(ReturnPath::of(&routes(text), "eth1", false), path, "{text}");
         }
         let mut outside = routes("::/0 eth1 0");
         assert_eq!(ReturnPath::of(&outside, "eth1", true), Intact);
         outside.has_foreign_rules = true;
-        assert_eq!(ReturnPath::of(&outside, "eth1", true), Diverted);
+        assert_eq!(ReturnPath::of(&outside, "eth1", true), InDoubt);
     }
 
     #[test]
-    fn only_a_missing_route_gets_time_to_return() {
+    fn only_a_path_in_doubt_gets_time_to_return() {
         let start = Instant::now();
         let mut paths = ReturnPaths::default();
         let mut tell = |after: Duration, path| {
             let lost = paths.handle_input(start + after, vec![("task".into(), path)]);
             (lost.len(), paths.poll_timeout().map(|at| at - start))
         };
-        assert_eq!(tell(Duration::ZERO, Missing), (0, Some(GRACE)));
-        assert_eq!(tell(GRACE / 2, Missing), (0, Some(GRACE)));
+        assert_eq!(tell(Duration::ZERO, InDoubt), (0, Some(GRACE)));
+        assert_eq!(tell(GRACE / 2, InDoubt), (0, Some(GRACE)));
         assert_eq!(tell(GRACE, Intact), (0, None));
-        assert_eq!(tell(GRACE * 2, Missing), (0, Some(GRACE * 3)));
-        assert_eq!(tell(GRACE * 3, Missing), (1, None));
+        assert_eq!(tell(GRACE * 2, InDoubt), (0, Some(GRACE * 3)));
+        assert_eq!(tell(GRACE * 3, InDoubt), (1, None));
         assert_eq!(tell(GRACE * 4, Diverted), (1, None));
     }
 }

@@ -26,7 +26,7 @@ fn open(path: &Path, format: u32) -> Database {
     let format = Format {
         oldest: format,
         current: format,
-        migrate: |_, _| Ok(()),
+        migrate: Some(|_, _| Ok(())),
     };
     let options = Options {
         format,

@@ -212,7 +212,7 @@ fn mesh_upgrade_finds_all_hosts_and_loses_no_packet() {
         assert_eq!(machine.ok(running), size);
     }
     assert_eq!(
-        m1.ok("HOME=/root /newer mesh upgrade | grep -c 'has this program already'"),
+        m1.ok("HOME=/root /newer mesh upgrade | grep -c 'has this binary already'"),
         "2"
     );
     assert_eq!(monitor.lost(), [""; 0]);

@@ -215,7 +215,7 @@ fn rules_for_only_ipv4_are_reported_and_the_host_keeps_its_router() {
     server.ok("iptables -I DOCKER-USER -i eth0 -j DROP");
     eventually_eq(30, true, warns);
     let doctor = server.sh(&format!("{} doctor", binary().display())).stdout;
-    assert!(doctor.contains("count as strangers"), "{doctor}");
+    assert!(doctor.contains("count as unknown clients"), "{doctor}");
     assert_eq!(forwards(), "0");
 
     server.ok("iptables -F DOCKER-USER && ip6tables -I DOCKER-USER -s fd99::3 -j DROP");

@@ -38,7 +38,7 @@ fn the_manifest_runs(proxy_mode: &str) {
             host.name,
             host.cgroup(),
             repository(concat!(
-                "target/dist/pontoon-",
+                "target/image/pontoon-",
                 env!("CARGO_PKG_VERSION"),
                 "-image.tar"
             ))
@@ -87,7 +87,7 @@ fn the_manifest_runs(proxy_mode: &str) {
                     host.ok(&format!(
                         "nsenter -m -t $(pgrep -P {}) sh -c 'cd {} && {step}'",
                         node.id(),
-                        repository("target/dist")
+                        repository("target/image")
                     ));
                 }
             }

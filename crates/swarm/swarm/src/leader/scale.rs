@@ -291,7 +291,7 @@ async fn measure(nodes: usize, tasks: usize, networks: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a benchmark: make scale"]
+#[ignore = "a benchmark: make bench PARTS=scale"]
 async fn placing_thirty_tasks_on_each_node() {
     let nodes = std::env::var("NODES").map_or(1_000, |nodes| nodes.parse().unwrap());
     measure(nodes, 30 * nodes, 10).await;
