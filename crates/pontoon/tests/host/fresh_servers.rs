@@ -1,6 +1,6 @@
 //! A newcomer types the README's three ways in, the tutorial and the site's guide on fresh Debian servers.
 //!
-//! The servers have only Debian's packages, and a registry in the place of Docker Hub. The newcomer has only the program.
+//! The servers have only Debian's packages, and a registry in the place of Docker Hub. The newcomer has only the binary.
 
 use std::time::{Duration, Instant};
 
@@ -53,7 +53,13 @@ impl World {
             "mkdir -p /root/.ssh && cd /root/.ssh && ssh-keygen -qN '' -t ed25519 -f id_ed25519 &&
              echo StrictHostKeyChecking accept-new >config && cat id_ed25519.pub",
         );
-        std::fs::copy(binary(), laptop.root().join("root/pontoon")).unwrap();
+        // Symbols would be a third of all that is hashed and copied to each server.
+        let copy = laptop.root().join("root/pontoon");
+        hub.ok(&format!(
+            "strip -o {} {}",
+            copy.display(),
+            binary().display()
+        ));
         let servers = Vec::from_iter(hosts[..servers].iter().map(boot));
         for server in &servers {
             server.ok(&format!(
@@ -165,6 +171,10 @@ fn take_way_in(heading: &str, machine: &Machine) {
     }
 }
 
+fn forms_swarm(line: &str) -> bool {
+    line.starts_with("docker swarm ") || line.starts_with("docker node ls")
+}
+
 fn on_new_servers(system: System) {
     if let Some(reason) =
         lab::missing_client("cli", "traefik").or_else(|| lab::missing_client("site", "postgres"))
@@ -176,9 +186,6 @@ fn on_new_servers(system: System) {
     };
     world.laptop.ok("apt-get update -qq && { apt-get install -qqy docker-cli || apt-get install -qqy docker.io; }");
     take_way_in("On new servers", &world.laptop);
-
-    let forms_swarm =
-        |line: &str| line.starts_with("docker swarm ") || line.starts_with("docker node ls");
     world.follow(README, forms_swarm);
     let is_step_1 =
         |line: &str| line.starts_with("docker compose") || line.contains("%{http_code}");
@@ -193,13 +200,12 @@ fn install_docker(server: &Machine) {
     server.ok("apt-get update -qq && apt-get install -qqy ca-certificates docker.io && { command -v docker || apt-get install -qqy docker-cli; }");
 }
 
-fn beside_docker(system: System) {
+fn beside_docker(system: System) -> Option<World> {
     if !dockerd::folder().join("dockerd").exists() {
-        return lab::skip("Docker 28 is not installed");
+        lab::skip("Docker 28 is not installed");
+        return None;
     }
-    let Some(world) = World::new(system, 2, false) else {
-        return;
-    };
+    let world = World::new(system, 2, false)?;
     // Debian's Docker is too old, and Docker's own packages are not at hand.
     for server in &world.servers {
         install_docker(server);
@@ -215,14 +221,19 @@ fn beside_docker(system: System) {
     world.servers[1].ok("docker run -d --name db --network shop busybox sleep 1d");
     let ping = "docker run --rm --network shop busybox ping -c 1 db";
     wait_until(60, ping, || type_on(&world.servers[0], ping).status == 0);
+    Some(world)
 }
 
 fn in_dockers_place(system: System) {
     let Some(world) = World::new(system, 1, false) else {
         return;
     };
+    install_docker(&world.servers[0]);
+    take_dockers_place(&world);
+}
+
+fn take_dockers_place(world: &World) {
     let server = &world.servers[0];
-    install_docker(server);
     server.ok("docker run -d --init --name web --restart always -p 8080:80 -v data:/data busybox httpd -f -h /data");
     server.ok("docker exec web sh -c 'echo kept >/data/index.html'");
     world.laptop.ok("scp /root/pontoon root@h1:");
@@ -237,6 +248,30 @@ fn in_dockers_place(system: System) {
     );
 }
 
+#[lab::test(quick, busy)]
+fn new_servers_run_the_first_network() {
+    let Some(world) = World::new(System::Debian12, 3, false) else {
+        return;
+    };
+    let laptop = &world.laptop;
+    let root = laptop.root().display().to_string();
+    laptop
+        .host
+        .ok(&format!("cp $(which docker) {root}/usr/bin"));
+    take_way_in("On new servers", laptop);
+    world.follow(README, forms_swarm);
+}
+
+#[lab::test(quick, busy)]
+fn a_server_goes_from_beside_docker_into_its_place() {
+    if let Some(world) = beside_docker(System::Debian12) {
+        world
+            .laptop
+            .ok("HOME=/root /root/pontoon mesh leave root@h1");
+        take_dockers_place(&world);
+    }
+}
+
 #[lab::test(long, busy)]
 fn new_servers_with_debian_12() {
     on_new_servers(System::Debian12);
@@ -245,11 +280,6 @@ fn new_servers_with_debian_12() {
 #[lab::test(long, busy)]
 fn new_servers_with_debian_13() {
     on_new_servers(System::Debian13);
-}
-
-#[lab::test(long, busy)]
-fn beside_docker_on_debian_12() {
-    beside_docker(System::Debian12);
 }
 
 #[lab::test(long, busy)]
