@@ -115,7 +115,7 @@ fn passes(seed: u64) {
     }
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn a_random_history_on_one_host() {
     passes(3);
 }

@@ -282,12 +282,12 @@ fn passes(seed: u64) {
     }
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn a_random_history_of_mishaps() {
     passes(1);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn another_random_history_of_mishaps() {
     passes(2);
 }

@@ -18,7 +18,7 @@ fn passes(hosts: usize, history: &str) {
     }
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn whatever_ends_a_task_stops_its_container() {
     passes(1, "h1 docker network create -d overlay n1
          h1 docker service create $SERVICE --name s1 --network n1 --health-cmd 'test ! -e /sick' --health-interval 1s --health-retries 1 $SERVER

@@ -59,9 +59,9 @@ fn deploy(manager: &Machine) {
 #[test]
 #[ignore = "`make test-all PARTS=upgrade` runs it"]
 fn no_write_and_no_visitor_is_lost() {
-    let lab = TestLab::without_daemons(&[3]);
-    let outside = lab.outside();
-    let hosts: [Host; 3] = lab.hosts();
+    let lab = TestLab::without_daemons(&[4]);
+    let [h1, h2, h3, outside] = lab.hosts();
+    let hosts = [h1, h2, h3];
     for host in hosts.iter().chain([&outside]) {
         host.ok(&format!("ip addr add {}/24 dev eth0", public(host)));
     }

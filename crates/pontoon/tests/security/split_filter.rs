@@ -165,7 +165,7 @@ fn exec(host: &Host, container: &str, options: &str, seconds: u32) -> String {
     find()
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn containers_and_execs_get_the_answers_of_the_whole_profile() {
     compare_with_whole_profile("runc");
 }

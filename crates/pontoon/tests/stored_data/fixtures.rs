@@ -53,7 +53,7 @@ fn swarm_of_a3e5faf_opens() {
     opens("a3e5faf", Sharing::Swarm);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn swarm_of_16a60e5_opens() {
     opens("16a60e5", Sharing::Swarm);
 }
@@ -148,12 +148,12 @@ fn swarm_of_c67d143_opens() {
     opens("c67d143", Sharing::Swarm);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn anywhere_of_c67d143_opens() {
     opens("c67d143", Sharing::Anywhere);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn swarm_store_of_c67d143_opens() {
     opens("c67d143", Sharing::SwarmStore);
 }
@@ -163,7 +163,7 @@ fn mesh_of_c67d143_opens() {
     opens("c67d143", Sharing::Mesh);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn cluster_store_of_c67d143_opens() {
     opens("c67d143", Sharing::ClusterStore);
 }

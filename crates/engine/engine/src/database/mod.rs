@@ -151,10 +151,12 @@ fn run(database: RetryingDatabase, queue: &mpsc::Receiver<Job>) {
             return;
         };
         let mut jobs: Vec<Job> = std::iter::once(first).chain(queue.try_iter()).collect();
-        let changes = jobs.iter_mut().flat_map(|job| job.changes.drain(..));
-        let result = open
-            .write(changes.collect())
-            .doing("write to the engine's database");
+        let changes = Vec::from_iter(jobs.iter_mut().flat_map(|job| job.changes.drain(..)));
+        let result = if changes.is_empty() {
+            Ok(())
+        } else {
+            open.write(changes).doing("write to the engine's database")
+        };
         if let Err(error) = &result {
             tracing::error!(%error, "failed to write to the engine's database");
         }
