@@ -47,6 +47,22 @@ impl Rules {
         self.subnets(border).collect()
     }
 
+    /// Returns the entries that replace those of [`Self::by_subnet`] in a subnet whose addresses stand for any client, by NAT.
+    /// A rule for a wider range, such as `10.0.0.0/8`, contains that subnet only by chance, and would admit everybody.
+    pub fn behind_nat(&self, nat: IpNet) -> BTreeMap<IpNet, BTreeSet<Ports>> {
+        let by_chance = |wide: &IpNet| wide.prefix_len() > 0 && *wide != nat && wide.contains(&nat);
+        let mut meant = self.clone();
+        for rule in &mut meant.0 {
+            rule.who
+                .retain(|who| !matches!(who, Who::Subnet(wide) if by_chance(wide)));
+        }
+        let mut table = meant.by_subnet(&Border::default());
+        let around = table.iter().rfind(|(subnet, _)| subnet.contains(&nat));
+        table.insert(nat, around.map_or_default(|(_, ports)| ports.clone()));
+        table.retain(|subnet, _| nat.contains(subnet));
+        table
+    }
+
     /// Whether [`Self::by_subnet`] and [`Self::by_pattern`] have more than this number of entries.
     pub(crate) fn exceeds(&self, entries: usize) -> bool {
         let Some(mut entries) = entries.checked_sub(self.pattern_entries()) else {
@@ -107,6 +123,30 @@ mod tests {
 
     const RULE: &str = r"(any|outside|10\.0\.0\.0/(8|16|24|30)|10\.0\.[01]\.[0-5]|10\.0\.1\.0/24|0\.0\.0\.0/0|::/0|fd00::/(8|64)|fd00::[1-3])( on [1-3](-[3-4])?(/udp)?)?";
     const ADDRESS: &str = r"10\.[01]\.[01]\.[0-5]|192\.0\.2\.1|0\.0\.0\.0|(fd00|fd01|fe80)::[1-3]";
+
+    #[test]
+    fn only_rules_that_mean_them_admit_clients_behind_nat() {
+        for (who, admits) in [
+            ("10.0.0.0/8", false),
+            ("10.0.0.0/16, 192.0.2.1", false),
+            ("10.0.0.3", false),
+            ("10.0.0.2", true),
+            ("10.0.0.0/8, 10.0.0.0/24", true),
+            ("0.0.0.0/0", true),
+            ("outside", true),
+            ("any", true),
+        ] {
+            let mut rules = Rules::default();
+            rules.add(&format!("{who} on 80"), "", "").unwrap();
+            let table = rules.behind_nat("10.0.0.0/24".parse().unwrap());
+            let client = IpAddr::from([10, 0, 0, 2]);
+            let (_, ports) = table
+                .iter()
+                .rfind(|(subnet, _)| subnet.contains(&client))
+                .unwrap();
+            assert_eq!(!ports.is_empty(), admits, "{who}");
+        }
+    }
 
     proptest! {
         #[test]
