@@ -1,11 +1,13 @@
 //! Reads the routes and rules by which a namespace reaches the internet.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use ipnet::IpNet;
 use rustix::io::Errno;
 
 use crate::netlink::{Nack, Protocol, Socket, wire};
+use crate::row::{Ns, Row};
 use crate::rtnetlink::{address, link, nexthop, route, rule};
 
 /// A container decides how many routes and rules there are, so their number has a limit.
@@ -35,6 +37,8 @@ pub struct OutsideRoutes {
     pub routes: Vec<OutsideRoute>,
     /// Another program has added a routing rule.
     pub has_foreign_rules: bool,
+    /// One of our rules leads to a table whose route is gone, as after its link was down.
+    pub has_emptied_table: bool,
 }
 
 impl OutsideRoutes {
@@ -55,7 +59,9 @@ impl OutsideRoutes {
             }
         }
         let mut routes = Vec::new();
+        let mut tables = BTreeSet::new();
         for (_, body) in socket.dump_at_most(MAX_ENTRIES, route::dump_all())? {
+            tables.extend(route::own_table(&body));
             let Some(dst) = route::outside_destination(&body) else {
                 continue;
             };
@@ -67,9 +73,14 @@ impl OutsideRoutes {
             routes.push(OutsideRoute { dst, exit, rank });
         }
         let rules = socket.dump_at_most(MAX_ENTRIES, rule::dump())?;
+        let parsed = rules
+            .iter()
+            .filter_map(|(_, body)| rule::parse(body, &Ns::Host));
+        let mut own_rules = parsed.filter(|rule| rule.ours);
         Ok(Self {
             routes,
             has_foreign_rules: rules.iter().any(|(_, body)| rule::is_foreign(body)),
+            has_emptied_table: own_rules.any(|rule| matches!(rule.row, Row::FwmarkRule { v6, table, .. } if !tables.contains(&(v6, table)))),
         })
     }
 }
@@ -78,7 +89,9 @@ impl OutsideRoutes {
 /// with an address, a link or a next hop.
 pub(crate) fn may_change(raw: &wire::Raw<'_>) -> bool {
     match raw.kind {
-        route::RTM_NEWROUTE | route::RTM_DELROUTE => route::outside_destination(raw.body).is_some(),
+        route::RTM_NEWROUTE | route::RTM_DELROUTE => {
+            route::outside_destination(raw.body).is_some() || route::own_table(raw.body).is_some()
+        }
         rule::RTM_NEWRULE | address::RTM_DELADDR | nexthop::RTM_DELNEXTHOP => true,
         link::RTM_NEWLINK | link::RTM_DELLINK => true,
         _ => false,

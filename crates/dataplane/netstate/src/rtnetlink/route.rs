@@ -280,6 +280,13 @@ pub fn outside_destination(body: &[u8]) -> Option<IpNet> {
     (u32::from(table) == MAIN_TABLE && prefix < WIDEST_PRIVATE_PREFIX && has_clients).then_some(dst)
 }
 
+/// If the route is ours, returns whether it is for IPv6, and its table.
+pub fn own_table(body: &[u8]) -> Option<(bool, u32)> {
+    let ([family, _, _, _, _, protocol, ..], rest) = body.split_first_chunk::<RTMSG>()?;
+    let table = wire::u32_at(wire::attr(rest, RTA_TABLE)?, 0)?;
+    (*protocol == PROTOCOL).then_some((*family == AF_INET6, table))
+}
+
 /// Returns the link on which a route sends packets.
 pub fn link_index(body: &[u8]) -> Option<u32> {
     let index = wire::u32_at(wire::attr(body.get(RTMSG..)?, RTA_OIF)?, 0)?;

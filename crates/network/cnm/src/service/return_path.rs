@@ -13,7 +13,7 @@ const GRACE: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ReturnPath {
     Intact,
-    /// The default route is missing or drops packets, or a routing rule may lead some answers elsewhere.
+    /// A route is missing or drops packets, or a routing rule may lead some answers elsewhere.
     InDoubt,
     /// A route leads them to another link.
     Diverted,
@@ -29,7 +29,8 @@ impl ReturnPath {
         let own = Exit::Link(link.to_owned());
         let mut others = routes.iter().filter(|route| route.exit != own).peekable();
         let has_default = routes.iter().any(|route| route.dst.prefix_len() == 0);
-        if has_default && others.peek().is_none() && !outside.has_foreign_rules {
+        let rules_hold = !outside.has_foreign_rules && !outside.has_emptied_table;
+        if has_default && others.peek().is_none() && rules_hold {
             Self::Intact
         } else if others.any(|route| route.exit != Exit::Unknown) {
             Self::Diverted
@@ -92,7 +93,7 @@ mod tests {
         };
         OutsideRoutes {
             routes: text.split_terminator(", ").map(route).collect(),
-            has_foreign_rules: false,
+            ..OutsideRoutes::default()
         }
     }
 

@@ -335,6 +335,9 @@ fn published_ports_follow_a_tasks_own_routes() {
         "ip route add 192.0.0.0/4 dev lo",
         "ip rule add from all table 7",
         "ip route del default",
+        // Both delete the route for answers through other nodes.
+        "ip link set eth0 down; ip link set eth0 up",
+        "ip route flush table 112",
     ];
     let ports = 8080..8080 + changes.len();
     for port in ports.clone() {
@@ -364,6 +367,42 @@ fn published_ports_follow_a_tasks_own_routes() {
         change(port, command);
         wait_until(10, command, || answer(port).contains(" 10.0.0."));
     }
+    lab.without_audit("the containers' own routes drop its packets")
+        .assert_clean();
+}
+
+#[lab::test(full)]
+fn a_rule_for_a_private_range_admits_no_client_behind_nat() {
+    if skip_on_docker("policies are Pontoon's") {
+        return;
+    }
+    let lab = TestLab::swarm(&[1]);
+    let [host] = lab.hosts();
+    let outside = lab.outside();
+    let services = [("private", 8080, "10.0.0.0/8"), ("open", 8081, "outside")];
+    for (name, port, who) in services {
+        host.ok(&format!(
+            "{CREATE_SERVICE} --name {name} --cap-add NET_ADMIN -p {port}:80 -l pontoon.allow.from={who} {} busybox {}",
+            mounts(&[]),
+            flows("serve")
+        ));
+        wait_for_replicas(60, &host, name, "1/1");
+    }
+    let answer = |port| reach(&outside, None, &[format!("TCP={}:{port}", host.addr)]).remove(0);
+    wait_until(60, "the task answers", || answer(8081) != "closed");
+    assert_eq!(answer(8080), "closed");
+    for (name, ..) in services {
+        let task = task_on(&host, name);
+        host.ok(&format!("docker exec {task} ip route del default"));
+    }
+    wait_until(10, "clients are translated", || {
+        answer(8081).contains(" 10.0.0.")
+    });
+    assert_eq!(answer(8080), "closed");
+    host.ok("docker service update -d --label-add pontoon.allow.from=10.0.0.0/24 private");
+    wait_until(10, "the ingress network is admitted", || {
+        answer(8080).contains(" 10.0.0.")
+    });
     lab.without_audit("the containers' own routes drop its packets")
         .assert_clean();
 }
