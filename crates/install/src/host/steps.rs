@@ -169,7 +169,14 @@ impl Step {
             Self::Restart => start([SOCKET, SERVICE], &["restart", SERVICE]),
             Self::Stop => stop(),
             Self::EndContainers => run("sh", &["-c", END_CONTAINERS]).map(drop),
-            Self::RemoveData => remove_folders(&[DATA_ROOT, EXEC_ROOT]),
+            Self::RemoveData => {
+                // The daemon has created them for plugins. They stay unless they are empty.
+                if is_absent("/run/docker.pid") {
+                    let _ = std::fs::remove_dir("/run/docker/plugins");
+                    let _ = std::fs::remove_dir("/run/docker");
+                }
+                remove_folders(&[DATA_ROOT, EXEC_ROOT])
+            }
         }
     }
 }
