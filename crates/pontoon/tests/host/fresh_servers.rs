@@ -193,6 +193,14 @@ fn on_new_servers(system: System) {
     world.follow(first_steps, |line| {
         forms_swarm(line) || (system == System::Debian12 && is_step_1(line))
     });
+    if system == System::Debian12 {
+        // The page asks for Docker's own package, which is not at hand.
+        let manager = &world.servers[0];
+        let root = manager.root().display().to_string();
+        manager
+            .host
+            .ok(&format!("cp $(which docker) {root}/usr/bin"));
+    }
     world.follow(site, |_| false);
 }
 
