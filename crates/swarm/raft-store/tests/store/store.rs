@@ -345,7 +345,9 @@ async fn unreadable_entries_and_newer_formats_are_refused_and_kept() {
         },
         ..disk::Options::default()
     };
-    drop(disk::Database::open(&path, newer).unwrap());
+    let file = disk::Database::open(&path, newer).unwrap();
+    file.write(|_| Ok(())).unwrap();
+    drop(file);
     check_refused("format 1000").await;
 
     std::fs::write(&path, &intact).unwrap();
