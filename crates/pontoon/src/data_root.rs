@@ -179,8 +179,8 @@ fn dockers_container(root: &Path) -> Result<Option<PathBuf>> {
     let containers =
         disk::entries(&dir).with_context(|| format!("cannot read {}", dir.display()))?;
     let mut folders = containers.iter().map(|entry| entry.path());
-    Ok(folders
-        .find(|folder| folder.join("config.v2.json").exists() && !engine::has_tool_files(folder)))
+    // Ours have a `config.v2.json` too, for monitoring tools.
+    Ok(folders.find(|folder| folder.join("hostconfig.json").exists()))
 }
 
 /// Every node of a swarm has this file. Docker's is a Bolt database.

@@ -145,3 +145,20 @@ fn a_start_that_was_not_stored_keeps_the_restart_policy() {
     });
     lab.assert_clean();
 }
+
+#[lab::test(full)]
+fn a_half_removed_container_does_not_pass_for_one_of_dockers() {
+    if skip_on_docker("the data root is Pontoon's") {
+        return;
+    }
+    let lab = TestLab::new(&[1]);
+    let [host] = lab.hosts();
+    host.ok("docker create busybox true");
+    host.stop_daemon().unwrap();
+    let left = host.dir().join("data/containers").join("a".repeat(64));
+    std::fs::create_dir(&left).unwrap();
+    std::fs::write(left.join("config.v2.json"), "{}").unwrap();
+    host.start_daemon().unwrap();
+    assert_eq!(host.ok("docker ps -aq | wc -l"), "1");
+    lab.assert_clean();
+}
