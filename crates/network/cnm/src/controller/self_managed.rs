@@ -120,9 +120,13 @@ pub(super) async fn follow_self_managed(context: Weak<Context>, changed: Arc<Not
     let mut paths = ReturnPaths::default();
     let mut timeout = None;
     loop {
-        match timeout {
-            Some(at) => drop(tokio::time::timeout_at(at, changed.notified()).await),
-            None => changed.notified().await,
+        if let Some(at) = timeout {
+            tokio::select! {
+                () = changed.notified() => {}
+                () = tokio::time::sleep_until(at) => {}
+            }
+        } else {
+            changed.notified().await;
         }
         let Some(context) = context.upgrade() else {
             return;
@@ -135,7 +139,7 @@ pub(super) async fn follow_self_managed(context: Weak<Context>, changed: Arc<Not
         let followed = follow_return_paths(&context, &mut paths).await;
         timeout = paths.poll_timeout();
         if !tracked || !followed {
-            timeout = timeout.or(Some(Instant::now() + RETRY));
+            timeout = Some(Instant::now() + RETRY);
         }
         drop(context);
         tokio::time::sleep((begin.elapsed() * 10).clamp(PAUSE, RETRY)).await;
@@ -171,13 +175,13 @@ async fn follow_return_paths(context: &Context, paths: &mut ReturnPaths) -> bool
     let mut found = Vec::new();
     let mut is_done = true;
     for task in tasks {
-        match read_return_path(context, &task).await {
-            Ok(path) => found.push((task, path)),
-            Err(error) => {
-                tracing::debug!(task, %error, "cannot read the routes of a task");
-                is_done = false;
-            }
-        }
+        let path = read_return_path(context, &task).await;
+        let path = path.unwrap_or_else(|error| {
+            tracing::warn!(task, %error, "cannot read the routes of a task");
+            None
+        });
+        is_done &= path.is_some();
+        found.push((task, path));
     }
     for task in paths.handle_input(Instant::now(), found) {
         masquerade(context, &task).await;
@@ -208,28 +212,31 @@ fn return_links(state: &State, sandbox: &Sandbox) -> Vec<(String, bool)> {
     links
 }
 
-async fn read_return_path(context: &Context, task: &str) -> Result<ReturnPath> {
-    // A connect or disconnect may be moving the default route.
-    let lock = tokio::time::timeout(PAUSE, context.lock_sandbox(task));
-    let _lock = lock.await.map_err(Error::system)?;
+/// Returns `None` while the sandbox is changing: a connect or disconnect may be moving the default route.
+async fn read_return_path(context: &Context, task: &str) -> Result<Option<ReturnPath>> {
+    let Ok(_lock) = tokio::time::timeout(PAUSE, context.lock_sandbox(task)).await else {
+        return Ok(None);
+    };
     let (ns, links) = {
         let state = context.state();
-        let sandbox = state.sandbox(task)?;
+        let Some(sandbox) = state.sandboxes.get(task) else {
+            return Ok(None);
+        };
         (sandbox.ns(), return_links(&state, sandbox))
     };
     let Some(ns) = ns else {
-        return Ok(ReturnPath::Intact);
+        return Ok(Some(ReturnPath::Intact));
     };
     let names = Vec::from_iter(links.iter().map(|(link, _)| link.clone()));
     let outside = context.run_in(&ns, move || OutsideRoutes::read(&names));
     // Only a router has too many routes, and it chooses the way of its answers itself.
     let Some(outside) = outside.await?.map_err(Error::system)? else {
-        return Ok(ReturnPath::Diverted);
+        return Ok(Some(ReturnPath::Diverted));
     };
     let paths = links
         .iter()
         .map(|(link, v6)| ReturnPath::of(&outside, link, *v6));
-    Ok(paths.max().unwrap_or(ReturnPath::Intact))
+    Ok(Some(paths.max().unwrap_or(ReturnPath::Intact)))
 }
 
 /// A task that sends its packets into a VPN would send its answers there too. From now on its clients come from the ingress network, as

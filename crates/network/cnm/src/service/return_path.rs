@@ -47,11 +47,22 @@ pub(crate) struct ReturnPaths {
 }
 
 impl ReturnPaths {
-    /// Takes the paths of all tasks that are watched, and returns the tasks whose answers are lost.
-    pub fn handle_input(&mut self, now: Instant, paths: Vec<(String, ReturnPath)>) -> Vec<String> {
+    /// Takes the paths of all tasks that are watched, and returns the tasks whose answers are lost. A path that could not be
+    /// read is `None`, and keeps its deadline.
+    pub fn handle_input(
+        &mut self,
+        now: Instant,
+        paths: Vec<(String, Option<ReturnPath>)>,
+    ) -> Vec<String> {
         let previous = std::mem::take(&mut self.deadlines);
         let mut lost = Vec::new();
         for (task, path) in paths {
+            let Some(path) = path else {
+                if let Some(deadline) = previous.get(&task) {
+                    self.deadlines.insert(task, *deadline);
+                }
+                continue;
+            };
             let deadline = previous.get(&task).copied().unwrap_or(now + GRACE);
             match path {
                 ReturnPath::Intact => {}
@@ -124,7 +135,7 @@ mod tests {
         let start = Instant::now();
         let mut paths = ReturnPaths::default();
         let mut tell = |after: Duration, path| {
-            let lost = paths.handle_input(start + after, vec![("task".into(), path)]);
+            let lost = paths.handle_input(start + after, vec![("task".into(), Some(path))]);
             (lost.len(), paths.poll_timeout().map(|at| at - start))
         };
         assert_eq!(tell(Duration::ZERO, InDoubt), (0, Some(GRACE)));
@@ -133,5 +144,15 @@ mod tests {
         assert_eq!(tell(GRACE * 2, InDoubt), (0, Some(GRACE * 3)));
         assert_eq!(tell(GRACE * 3, InDoubt), (1, None));
         assert_eq!(tell(GRACE * 4, Diverted), (1, None));
+    }
+
+    #[test]
+    fn a_failed_read_does_not_extend_the_time() {
+        let start = Instant::now();
+        let mut paths = ReturnPaths::default();
+        let mut lost = |after, path| paths.handle_input(start + after, vec![("task".into(), path)]);
+        assert!(lost(Duration::ZERO, Some(InDoubt)).is_empty());
+        assert!(lost(GRACE, None).is_empty());
+        assert_eq!(lost(GRACE, Some(InDoubt)), ["task"]);
     }
 }

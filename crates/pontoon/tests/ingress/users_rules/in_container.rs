@@ -322,6 +322,35 @@ fn a_containers_sysctl_gives_no_link_local_address_to_a_link_with_only_ipv4() {
 }
 
 #[lab::test(full)]
+fn a_task_with_more_routes_than_the_daemon_reads_gets_nat() {
+    if skip_on_docker("Docker's tasks never see their clients") {
+        return;
+    }
+    let lab = TestLab::swarm(&[1]);
+    let [host] = lab.hosts();
+    let outside = lab.outside();
+    host.ok(&format!(
+        "{CREATE_SERVICE} --name router --cap-add NET_ADMIN -p 8080:80 {} busybox {}",
+        mounts(&[]),
+        flows("serve")
+    ));
+    let answer = || reach(&outside, None, &[format!("TCP={}:8080", host.addr)]).remove(0);
+    wait_until(60, "the task sees its client", || {
+        answer().ends_with(&format!(" {}", outside.addr))
+    });
+    let pid = pid(&host, &task_on(&host, "router"));
+    // The new link makes the daemon read the routes.
+    host.ok(&format!(
+        r#"awk 'BEGIN {{ for (n = 0; n <= 10000; n++) print "route add blackhole 11.0." int(n / 256) "." n % 256
+                        print "link add other type bridge" }}' | nsenter -t {pid} -n ip -batch -"#
+    ));
+    wait_until(10, "the client is behind NAT", || {
+        answer().contains(" 10.0.0.")
+    });
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
 fn published_ports_follow_a_tasks_own_routes() {
     if skip_on_docker("Docker's tasks never see their clients") {
         return;
