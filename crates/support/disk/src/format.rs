@@ -48,7 +48,9 @@ impl Format {
             return Ok(());
         }
         let transaction = redb.begin_write()?;
-        if let Some(migrate) = self.migrate.filter(|_| found != self.current) {
+        if found != self.current
+            && let Some(migrate) = self.migrate
+        {
             migrate(&transaction, found)?;
         }
         self.stamp(&transaction)?;

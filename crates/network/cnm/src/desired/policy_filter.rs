@@ -225,8 +225,10 @@ impl FilteredNetwork {
         ]);
         let mut subnets = rules.by_subnet(&self.network.border());
         if let Some(published) = published {
-            for pool in self.network.pools.iter().filter(|_| self.network.ingress) {
-                subnets.extend(rules.behind_nat(pool.subnet.trunc()));
+            if self.network.ingress {
+                for pool in &self.network.pools {
+                    subnets.extend(rules.behind_nat(pool.subnet.trunc()));
+                }
             }
             for ports in subnets.values_mut() {
                 let mut open = as_published(ports, published);
