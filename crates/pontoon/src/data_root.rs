@@ -1,7 +1,7 @@
 //! Makes the data root the daemon's own: on its disk, not Docker's, and closed to other users.
 
 use std::fs;
-use std::io::Read as _;
+use std::io::{ErrorKind, Read as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -178,9 +178,18 @@ fn dockers_container(root: &Path) -> Result<Option<PathBuf>> {
     let dir = root.join("containers");
     let containers =
         disk::entries(&dir).with_context(|| format!("cannot read {}", dir.display()))?;
-    let mut folders = containers.iter().map(|entry| entry.path());
-    // Ours have a `config.v2.json` too, for monitoring tools.
-    Ok(folders.find(|folder| folder.join("hostconfig.json").exists()))
+    for folder in containers.iter().map(|entry| entry.path()) {
+        // Ours have a `config.v2.json` too, for monitoring tools.
+        let sign = folder.join("hostconfig.json");
+        match sign.try_exists() {
+            Ok(true) => return Ok(Some(folder)),
+            Err(error) if error.kind() != ErrorKind::NotADirectory => {
+                bail!("cannot read {}: {error}", sign.display())
+            }
+            _ => {}
+        }
+    }
+    Ok(None)
 }
 
 /// Every node of a swarm has this file. Docker's is a Bolt database.

@@ -164,7 +164,8 @@ pub fn is_running(pid: u64, id: &str) -> bool {
     pid > 0 && cgroups.is_ok_and(|cgroups| cgroups.contains(id))
 }
 
-/// The ids and folders of the containers in `dir`.
+/// The ids and directories of Docker's containers in `dir`. One that lacks its `hostconfig.json` counts too, so that it is reported
+/// as damaged and not left behind.
 pub fn container_folders(dir: &Path) -> Result<Vec<(String, PathBuf)>> {
     let mut folders = Vec::new();
     for (id, folder) in files::entries(dir)? {
