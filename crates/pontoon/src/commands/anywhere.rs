@@ -109,6 +109,11 @@ pub async fn run_encryption(matches: &ArgMatches) -> Result<()> {
     let body = api_client::ask(&host, "GET", ENCRYPTION, client::TIMEOUT).await?;
     let is_on: bool = serde_json::from_slice(&body)?;
     println!("{}", if is_on { "on" } else { "off" });
+    if is_on && state(&host).await?.phase != Phase::On {
+        eprintln!(
+            "The tunnel is not on: it starts once one of several nodes has a public address. pontoon doctor reports what holds it up"
+        );
+    }
     Ok(())
 }
 

@@ -88,7 +88,9 @@ fn public_nodes_encrypt_without_an_option_until_the_user_opts_out() {
     wait_until(10, "VXLAN is in the clear", || !packets(&clear).is_empty());
     assert!(h1.ok("docker info 2>&1").contains("unencrypted"));
 
-    pontoon(h1, "swarm encryption on").ok().unwrap();
+    let switched = pontoon(h1, "swarm encryption on");
+    assert!(!switched.stderr.contains("is not on"), "{switched:?}");
+    switched.ok().unwrap();
     let clear = capture_clear(h1);
     wait_for_ping(h1, "c1", "c2");
     assert_eq!(packets(&clear), Vec::<String>::new());
