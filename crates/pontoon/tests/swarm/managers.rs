@@ -1,6 +1,6 @@
 //! Swarms with several managers.
 
-use crate::common::container::{address, run};
+use crate::common::container::{address, inspect, run};
 use crate::common::swarm::{CREATE_SERVICE, node_id, swarm_join_as, task_on, wait_for_replicas};
 use crate::common::{
     Shell as _, TestLab, eventually_eq, is_docker, skip_on_docker, skip_part_on_docker, swarm_init,
@@ -207,6 +207,43 @@ fn last_manager_forces_a_new_cluster() {
     if !skip_part_on_docker() {
         assert_eq!(task_on(&h3, "web"), task);
     }
+}
+
+#[lab::test(full)]
+fn tasks_that_a_nodes_swarm_files_do_not_know_are_stopped() {
+    if skip_on_docker("Docker's tasks end with its daemon") {
+        return;
+    }
+    let lab = TestLab::swarm(&[2]);
+    let [h1, h2] = lab.hosts();
+    let while_stopped = |host: &lab::Host, line: &str| {
+        host.stop_daemon().unwrap();
+        host.ok(&format!("cd {}/data && {line}", host.dir().display()));
+        host.start_daemon().unwrap();
+    };
+    let create = |name: &str| {
+        h1.ok(&format!(
+            "{CREATE_SERVICE} --name {name} --mode global busybox sleep 999"
+        ));
+        wait_for_replicas(60, &h1, name, "2/2");
+        [&h1, &h2].map(|host| task_on(host, name))
+    };
+    let state = |host: &lab::Host, id: &str| inspect(host, id, "{{.State.Status}}");
+    let [kept, of_former_node] = create("old");
+    while_stopped(&h1, "cp -a swarm backup");
+    let [newer, _] = create("new");
+
+    while_stopped(&h1, "rm -r swarm && mv backup swarm");
+    eventually_eq(30, "exited".to_owned(), || state(&h1, &newer));
+    assert_eq!(state(&h1, &kept), "running");
+
+    let former = node_id(&h2);
+    while_stopped(&h2, "rm -r swarm");
+    swarm_join_as("worker", &h2, &h1);
+    eventually_eq(30, "exited".to_owned(), || state(&h2, &of_former_node));
+    h1.ok(&format!("docker node rm --force {former}"));
+    wait_for_replicas(60, &h1, "old", "2/2");
+    lab.assert_clean();
 }
 
 #[lab::test(full, slow_links)]

@@ -1,5 +1,6 @@
 //! The agent's view of this node: describes it to the managers, applies its settings, and makes a controller for each task.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -19,7 +20,7 @@ use tracing::{error, warn};
 use super::attachment::AttachmentTask;
 use super::container::ContainerTask;
 use super::context::{NodeContext, platform};
-use super::{data, logs, questions};
+use super::{data, leftovers, logs, questions};
 use crate::addresses::Addresses;
 use crate::anywhere::Claim;
 use crate::config::Config;
@@ -199,6 +200,13 @@ impl Executor for NodeExecutor {
                 let engine = self.context.engine.clone();
                 boxed::spawn(async move { engine.stop(&id, None, None).await });
             }
+        }
+    }
+
+    async fn stop_other_tasks(&self, known: &BTreeSet<String>) {
+        let stopped = leftovers::stop_others(&self.context.engine, &self.config.exec_root, known);
+        if let Err(error) = stopped.await {
+            error!(%error, "cannot stop the container of a task that this node does not have");
         }
     }
 

@@ -1,5 +1,6 @@
 //! The interface to the code that runs tasks on this node.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -34,6 +35,9 @@ pub trait Executor: Send + Sync + 'static {
     async fn set_network_bootstrap_keys(&self, keys: Vec<pb::EncryptionKey>) -> bool;
     /// Called before a task's controller runs, and whenever the managers have changed the task.
     async fn assigned(&self, _task: &pb::Task) {}
+    /// Stops what runs for other tasks than these, as after the node's files were deleted or restored from a backup. Called once,
+    /// before the first assignments are applied.
+    async fn stop_other_tasks(&self, _known: &BTreeSet<String>) {}
     /// Returns how far this node has followed the tunnel's switch, for [`Manager::readiness`](crate::manager::Manager::readiness).
     async fn readiness(&self) -> Vec<u8> {
         Vec::new()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use swarm_wire::pb;
 use swarm_wire::pb::assignment::Item;
 use swarm_wire::pb::assignment_change::AssignmentAction;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, OnceCell, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
@@ -27,6 +27,7 @@ pub(super) struct Worker {
     tasks: Mutex<Tasks>,
     /// For log subscriptions, which have to notice new tasks. They wake once for each message of assignments.
     listing: watch::Sender<BTreeMap<String, Arc<pb::Task>>>,
+    others_stopped: OnceCell<()>,
     runners: TaskTracker,
     stop: CancellationToken,
 }
@@ -54,6 +55,7 @@ impl Worker {
             reporter: Reporter::default(),
             tasks: Mutex::default(),
             listing: watch::Sender::default(),
+            others_stopped: OnceCell::new(),
             runners: TaskTracker::new(),
             stop: CancellationToken::new(),
         });
@@ -104,6 +106,9 @@ impl Worker {
         if complete {
             let unnamed = tasks.keys().filter(|id| !named.contains(*id));
             removals = unnamed.cloned().collect();
+            named.extend(removals.iter().cloned());
+            let stop_others = || self.executor.stop_other_tasks(&named);
+            self.others_stopped.get_or_init(stop_others).await;
         }
         for id in removals {
             self.remove(&mut tasks, &id).await;
