@@ -54,7 +54,7 @@ impl EngineLab {
     }
 
     /// [`TestLab::assert_clean`]. In a swarm, the manager has also had the worker create
-    /// containers, and has created none itself.
+    /// containers, and has created none itself, except for the steps of builds.
     pub fn assert_clean(self) {
         if let [worker, manager] = &self.0.all_hosts()[..] {
             let log = std::fs::read_to_string(worker.log()).unwrap();
@@ -63,7 +63,12 @@ impl EngineLab {
             });
             assert!(was_asked, "the manager created no container on the worker");
             let created = "docker events --since 1h --until 0s -f type=container -f event=create";
-            assert_eq!(manager.ok(created), "", "containers on the manager");
+            let created = manager.ok(created);
+            let is_build_step = |line: &str| line.contains("org.pontoon.build-step");
+            assert!(
+                created.lines().all(is_build_step),
+                "containers on the manager: {created}"
+            );
         }
         self.0.assert_clean();
     }
