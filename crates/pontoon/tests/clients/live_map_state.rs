@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::clients;
 use crate::common::background::Background;
+use crate::common::container::pid;
 use crate::common::random::Random;
 use crate::common::swarm::{CREATE_SERVICE, node_states, task_on, virtual_ips, wait_for_replicas};
 use crate::common::{Shell as _, TestLab, binary, eventually_eq, skip_on_docker, wait_until};
@@ -248,6 +249,11 @@ fn edges_show_what_holds_now() {
     h1.ok("docker service update -d --label-add 'pontoon.allow.to=service db on 80' web");
     let address = &virtual_ips(&h1, "db")[0];
     let address = address.split('/').next().unwrap();
+    // Nobody answers ARP for that address then, so the client sends packets only if it remembers a MAC.
+    let pid = pid(&h1, &web);
+    h1.ok(&format!(
+        "nsenter -t {pid} -n ip neighbour replace {address} lladdr 02:00:00:00:00:01 dev eth0"
+    ));
     h1.ok(&format!(
         "docker exec -d {web} sh -c 'while sleep 0.5; do nc -w1 {address} 80 & done'"
     ));
