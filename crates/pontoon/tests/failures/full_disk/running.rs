@@ -35,8 +35,9 @@ const ENGINE: &[Writer] = &[
             docker inspect -f {{.Id}} chatty >$D.id
             fallocate -n -l 1m $(docker inspect -f {{.LogPath}} chatty)",
         during: "for i in 1 2 3; do seq 300 >$D.out; sleep 0.2; done",
-        after: "seq 300 >$D.out; cd $D/containers/$(cat $D.id); ls -l
-            ls *-json.log.2.gz; test $(ls *-json.log* | wc -l) -le 3",
+        // The daemon compresses once a second.
+        after: "seq -f after%g 300 >$D.out; sleep 2; cd $D/containers/$(cat $D.id); ls -l
+            zgrep -q after *-json.log.2.gz; test $(ls *-json.log* | wc -l) -le 3",
     },
     Writer {
         what: "a forwarder's position",
