@@ -306,7 +306,7 @@ fn a_random_history_of_deploys() {
     let steps = history(1);
     if let Err(failure) = play(&steps) {
         panic!(
-            "{}\nmake deploy-histories FIRST=1 SEEDS=1 shrinks it",
+            "{}\nmake test-all PARTS=deploy-histories FIRST=1 SEEDS=1 shrinks it",
             describe(1, &steps, &failure)
         );
     }

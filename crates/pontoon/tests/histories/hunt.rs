@@ -109,7 +109,7 @@ fn passes(seed: u64) {
     let steps = history(seed, hosts(seed), false);
     if let Err(failure) = play(hosts(seed), &steps, false) {
         panic!(
-            "{}\nmake histories FIRST={seed} SEEDS=1 shrinks it",
+            "{}\nmake test-all PARTS=histories FIRST={seed} SEEDS=1 shrinks it",
             describe(seed, &steps, &failure)
         );
     }

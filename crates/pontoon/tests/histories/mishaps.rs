@@ -278,7 +278,7 @@ fn passes(seed: u64) {
     let steps = history(seed);
     if let Err(failure) = play(&steps) {
         let story = describe(seed, &steps, &failure);
-        panic!("{story}\nmake disk-histories FIRST={seed} SEEDS=1 shrinks it");
+        panic!("{story}\nmake test-all PARTS=disk-histories FIRST={seed} SEEDS=1 shrinks it");
     }
 }
 
