@@ -97,6 +97,7 @@ const RMI: &str = "docker rmi new";
 const SERVICE: &str = "docker service create -q --name new --init --endpoint-mode dnsrr --update-monitor 1ms --replicas 2 busybox sleep 1d";
 const SERVICE_RM: &str =
     "docker service rm new; while docker ps -a | grep -q ' new[.]'; do sleep 0.1; done";
+const RUN_JOB: &str = "docker service update -q --force new";
 const STACK: &str = "docker stack deploy -q --detach=false --resolve-image never -c stack.yaml new";
 const STACK_RM: &str = "docker stack rm --detach=false new; while docker network inspect new_default; do sleep 0.1; done";
 const UP: &str = "$COMPOSE up -d";
@@ -274,7 +275,7 @@ pub const COMMANDS: &[Timed] = &[
     plain("docker stack services standing"),
     // What only Pontoon does, beside the nearest that Docker's users can do.
     timed("pontoon swarm move, a large volume", "$PONTOON swarm move --to $(cat h2.id) new").beside(MOVE_BY_HAND).between(DATABASE, DATABASE_RM).large(),
-    timed("a scheduled job, run now", "docker service update -q --force new")
+    timed("a scheduled job, run now", RUN_JOB).beside(RUN_JOB)
         .between("docker service create -q --name new --mode replicated-job --label 'pontoon.schedule=0 0 1 1 *' busybox true", SERVICE_RM).large(),
     timed("a new encrypted network, up to its first ping", PING_ENCRYPTED).beside(PING_IN_THE_CLEAR).then(OVERLAY_RM).large(),
     // Other clients.
