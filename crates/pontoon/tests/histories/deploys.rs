@@ -2,7 +2,6 @@
 //!
 //! After each step, **the next task on the volume reads what the last one wrote, and the build that runs is the one last deployed**.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use lab::Host;
@@ -50,9 +49,6 @@ struct Site {
     step: usize,
     service: String,
     rows: usize,
-    /// The last build of each host.
-    built: BTreeMap<String, usize>,
-    last_deployed: usize,
     build: usize,
     previous_build: Option<usize>,
 }
@@ -63,10 +59,9 @@ impl Site {
         wait_until(90, line, || self.hosts[0].sh(line).status == 0);
     }
 
-    fn make_build(&mut self) {
+    fn make_build(&self) {
         let step = self.step;
         self.ok(&format!("id=$(docker create -e BUILD={step} busybox sleep 1d) && docker commit $id {APP} && docker rm $id"));
-        self.built.insert(self.hosts[0].name.clone(), step);
     }
 
     fn update(&mut self, flags: &str, build: usize) {
@@ -75,7 +70,6 @@ impl Site {
             self.service
         ));
         self.previous_build = Some(std::mem::replace(&mut self.build, build));
-        self.last_deployed = self.last_deployed.max(build);
     }
 
     fn create(&mut self) {
@@ -86,7 +80,7 @@ impl Site {
              --update-order start-first --stop-grace-period 0s --restart-delay 0s {APP}",
             self.service
         ));
-        (self.build, self.last_deployed, self.previous_build) = (self.step, self.step, None);
+        (self.build, self.previous_build) = (self.step, None);
     }
 
     /// Lists the running containers of a service or of one slot.
@@ -157,13 +151,7 @@ impl Site {
                 self.update(&format!("--image {APP} --env-add STEP={step}"), step);
             }
             "autoscale" => self.update("--replicas 1", build),
-            "force" => {
-                let new = self
-                    .built
-                    .get(&self.hosts[0].name)
-                    .filter(|own| **own > self.last_deployed);
-                self.update("--force", new.copied().unwrap_or(build));
-            }
+            "force" => self.update("--force", build),
             "rollback" => {
                 if let Some(previous) = self.previous_build {
                     self.update("--rollback", previous);
@@ -269,8 +257,6 @@ fn play(steps: &[String]) -> Result<(), Failure> {
         step: 0,
         service: String::new(),
         rows: 0,
-        built: BTreeMap::new(),
-        last_deployed: 0,
         build: 0,
         previous_build: None,
     };
