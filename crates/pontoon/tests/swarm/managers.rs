@@ -233,9 +233,17 @@ fn tasks_that_a_nodes_swarm_files_do_not_know_are_stopped() {
     while_stopped(&h1, "cp -a swarm backup");
     let [newer, _] = create("new");
 
+    run(&h1, "users", "--label com.docker.swarm.task.id=/users");
     while_stopped(&h1, "rm -r swarm && mv backup swarm");
     eventually_eq(30, "exited".to_owned(), || state(&h1, &newer));
     assert_eq!(state(&h1, &kept), "running");
+    assert_eq!(state(&h1, "users"), "running");
+    h1.ok("docker rm -f users");
+
+    // The managers still know these tasks.
+    while_stopped(&h2, "rm swarm/worker/tasks.db");
+    create("later");
+    assert_eq!(state(&h2, &of_former_node), "running");
 
     let former = node_id(&h2);
     while_stopped(&h2, "rm -r swarm");

@@ -206,7 +206,7 @@ impl Executor for NodeExecutor {
     async fn stop_other_tasks(&self, known: &BTreeSet<String>) {
         let stopped = leftovers::stop_others(&self.context.engine, &self.config.exec_root, known);
         if let Err(error) = stopped.await {
-            error!(%error, "cannot stop the container of a task that this node does not have");
+            error!(%error, "cannot look for the containers of unknown tasks");
         }
     }
 
