@@ -182,6 +182,19 @@ fn a_volume_that_is_gone_is_not_replaced_by_an_empty_one() {
     h2.ok("docker volume create data");
     eventually_eq(60, "open".to_owned(), || log(&h2, "data"));
 
+    // It is restored while the task waits.
+    h1.ok("docker node update --availability drain h2");
+    remove(&h2);
+    h1.ok("docker node update --availability active h2");
+    waits();
+    h2.ok("docker run -d --rm --name restore -v data:/data busybox sleep 1d");
+    wait_until(60, "the task waits for the restore", || {
+        h1.ok("docker service ps --no-trunc -f desired-state=running db")
+            .contains("is being restored")
+    });
+    h2.ok("docker exec restore sh -c 'test ! -e /data/log && echo restored >/data/log' && docker kill restore");
+    eventually_eq(60, "restored open".to_owned(), || log(&h2, "data"));
+
     // It is moved by hand.
     for (from, to) in [(&h2, &h1), (&h1, &h2), (&h2, &h1)] {
         h1.ok("docker service scale -d db=0");

@@ -1,12 +1,12 @@
 //! A task's volumes and folders: whether they are the right ones, and what the leader has to know about them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
 use engine_types::container::{InspectResponse, Mount, VolumeOptions};
 use engine_types::id::is_id;
-use engine_types::{Error, ErrorKind, Result};
+use engine_types::{Error, ErrorKind, Filters, Result};
 use swarm::agent::TaskError;
 use swarm::homes::{self, IMAGE_VOLUMES, Marks, Mounted};
 use swarm_wire::pb;
@@ -14,7 +14,7 @@ use swarm_wire::pb::data_report::Kind;
 
 use super::container_request::expanded_spec;
 use super::context::NodeContext;
-use crate::data::{self, Claim, ImageVolume, Storage, within_deadline};
+use crate::data::{self, Claim, ImageVolume, Storage, TASK_LABEL, within_deadline};
 
 /// An image's `VOLUME` in these folders is scratch space, which each task gets anew.
 const SCRATCH: [&str; 6] = [
@@ -32,6 +32,8 @@ pub struct TaskData {
     /// The [`data::identity`] of each folder at the time when the container ran.
     identities: BTreeMap<String, (u64, u64)>,
     has_run: bool,
+    /// The volumes that the task has waited for.
+    awaited: BTreeSet<String>,
 }
 
 /// Lists the claims that the leader has given a task.
@@ -61,6 +63,7 @@ impl TaskData {
             context,
             identities: BTreeMap::new(),
             has_run: false,
+            awaited: BTreeSet::new(),
         }
     }
 
@@ -79,7 +82,7 @@ impl TaskData {
     }
 
     /// Refuses to start on an empty stand-in for the task's data.
-    pub async fn check(&self) -> Result<(), TaskError> {
+    pub async fn check(&mut self) -> Result<(), TaskError> {
         let engine = &self.context.engine;
         let marks = Marks::of(&self.task).unwrap_or_default();
         let expected = homes::expected_volumes(&self.task);
@@ -117,13 +120,37 @@ impl TaskData {
                 )));
             }
             if is_absent && is_expected {
+                self.awaited.insert(name.clone());
                 return Err(TaskError::Temporary(format!(
-                    "volume {name} is gone from this node: restore it there; \
+                    "volume {name} is gone from this node: scale the service to 0, and restore it there; \
                      after `docker volume create {name}` there, the task starts without its data"
+                )));
+            }
+            if self.awaited.contains(&name)
+                && self.is_being_restored(&name).await.map_err(temporary)?
+            {
+                return Err(TaskError::Temporary(format!(
+                    "volume {name} is being restored: the task starts when no other container uses it"
                 )));
             }
         }
         Ok(())
+    }
+
+    /// Whether a user's container has the volume and has not ended. `docker run -v` creates a volume before it fills it.
+    async fn is_being_restored(&self, volume: &str) -> Result<bool> {
+        let filters = Filters([("volume".to_owned(), vec![volume.to_owned()])].into());
+        let users = self
+            .context
+            .engine
+            .list(true, None, false, &filters)
+            .await?;
+        Ok(users.into_iter().any(|user| {
+            let is_task = user
+                .labels
+                .is_some_and(|labels| labels.contains_key(TASK_LABEL));
+            !is_task && !["exited", "dead"].contains(&user.state.as_str())
+        }))
     }
 
     /// Tells what the task will get for a volume that this node has never had: a plugin's volume, or what its options mount.
