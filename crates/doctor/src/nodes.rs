@@ -67,6 +67,18 @@ pub async fn check(report: &mut Report, host: &str) {
                 "start it before that node's away-grace is over, or its tasks are replaced";
             report.problem(CHECK, format!("the daemon of {name} is away"), advice);
         }
+        // Its host may answer all the same, even as another node.
+        if node.status.state == "down" {
+            let text = format!(
+                "the node {} ({}) is down",
+                node.description.hostname, node.id
+            );
+            report.warning(
+                CHECK,
+                text,
+                "start its daemon, or remove the node by this id if it is gone",
+            );
+        }
         if let Ok(address) = node.status.addr.parse::<IpAddr>()
             && !address.is_unspecified()
         {
