@@ -3,8 +3,8 @@
 use crate::common::container::{address, inspect, run};
 use crate::common::swarm::{CREATE_SERVICE, node_id, swarm_join_as, task_on, wait_for_replicas};
 use crate::common::{
-    Shell as _, TestLab, eventually_eq, is_docker, skip_on_docker, skip_part_on_docker, swarm_init,
-    wait_until,
+    Shell as _, TestLab, binary, eventually_eq, is_docker, skip_on_docker, skip_part_on_docker,
+    swarm_init, wait_until,
 };
 
 /// Returns the managers' states in one line, or the error of `docker node ls` during an election.
@@ -187,6 +187,11 @@ fn last_manager_forces_a_new_cluster() {
     ));
     wait_for_replicas(30, &h1, "web", "3/3");
     let task = task_on(&h3, "web");
+    h1.ok("docker swarm update --max-snapshots 2");
+    let settings = || {
+        h3.ok("docker info -f '{{with .Swarm.Cluster.Spec}}{{.Raft.KeepOldSnapshots}} {{.Orchestration.TaskHistoryRetentionLimit}}{{end}}'")
+    };
+    eventually_eq(10, "2 5".to_owned(), settings);
     h1.power_off().unwrap();
     h2.power_off().unwrap();
     let stuck = h3.sh("docker service ls");
@@ -198,11 +203,12 @@ fn last_manager_forces_a_new_cluster() {
     );
 
     h3.ok(&format!(
-        "docker swarm init --force-new-cluster --advertise-addr {}",
+        "docker swarm init --force-new-cluster --advertise-addr {} --task-history-limit 9",
         h3.addr
     ));
     eventually_eq(10, "Leader".to_owned(), || manager_states(&h3));
     assert_eq!(h3.ok("docker service ls --format '{{.Name}}'"), "web");
+    assert_eq!(settings(), "2 9");
     // Docker 20.10 stops the node's tasks.
     if !skip_part_on_docker() {
         assert_eq!(task_on(&h3, "web"), task);
@@ -249,6 +255,14 @@ fn tasks_that_a_nodes_swarm_files_do_not_know_are_stopped() {
     while_stopped(&h2, "rm -r swarm");
     swarm_join_as("worker", &h2, &h1);
     eventually_eq(30, "exited".to_owned(), || state(&h2, &of_former_node));
+    wait_until(
+        60,
+        "doctor names the former node, whose address answers",
+        || {
+            let said = h1.sh(&format!("{} doctor", binary().display())).stdout;
+            said.contains(&format!("({former}) is down"))
+        },
+    );
     h1.ok(&format!("docker node rm --force {former}"));
     wait_for_replicas(60, &h1, "old", "2/2");
     lab.assert_clean();

@@ -1,13 +1,13 @@
 //! `docker swarm init --force-new-cluster`: a manager goes on alone after the others were lost for good.
 
 use engine_types::{Error, Result, swarm as api};
+use serde_json::{Value, json};
 use tracing::info;
 
 use super::start::JOIN_TIMEOUT;
 use crate::addresses::{self, Addresses};
-use crate::errors;
 use crate::node::Cluster;
-use crate::state_file;
+use crate::{Rotate, errors, state_file};
 
 impl Cluster {
     /// Keeps the swarm's objects, tasks and networks; the other managers are members no more. Returns this node's id.
@@ -53,6 +53,39 @@ impl Cluster {
             .member()
             .ok_or_else(|| Error::system("this node's membership could not be resumed"))?;
         info!("this is the only manager of the swarm now");
+        let changed = self.change_settings(request).await;
+        changed.map_err(|error| {
+            error.context("this is the only manager now, but the swarm's settings are unchanged")
+        })?;
         Ok(member.identity.node_id.clone())
+    }
+
+    /// Takes the settings that the request has, and keeps the others.
+    async fn change_settings(&self, request: &api::InitRequest) -> Result<()> {
+        let mut given = request.spec.clone();
+        given.encryption_config.auto_lock_managers |= request.auto_lock_managers;
+        if given == api::Spec::default() {
+            return Ok(());
+        }
+        let swarm = self.inspect().await?.cluster_info;
+        let mut spec = json!(swarm.spec);
+        overlay(&mut spec, &json!(given), &json!(api::Spec::default()));
+        let spec = serde_json::from_value(spec).map_err(Error::system)?;
+        self.update(swarm.meta.version.index, spec, Rotate::default())
+            .await
+    }
+}
+
+/// Copies the values in which `given` differs from `unset`.
+fn overlay(spec: &mut Value, given: &Value, unset: &Value) {
+    if given == unset {
+        return;
+    }
+    if let Some(fields) = given.as_object() {
+        for (name, value) in fields {
+            overlay(&mut spec[name], value, &unset[name]);
+        }
+    } else {
+        *spec = given.clone();
     }
 }
