@@ -216,6 +216,37 @@ fn last_manager_forces_a_new_cluster() {
 }
 
 #[lab::test(full)]
+fn a_manager_follows_a_leader_that_has_joined_while_it_was_down() {
+    let lab = TestLab::new(&[4]);
+    let [h1, h2, h3, h4] = lab.hosts();
+    swarm_init(&h1);
+    swarm_join_as("manager", &h2, &h1);
+    swarm_join_as("manager", &h3, &h1);
+    eventually_eq(30, "Leader Reachable Reachable".to_owned(), || {
+        manager_states(&h3)
+    });
+    h3.stop_daemon().unwrap();
+    swarm_join_as("manager", &h4, &h1);
+    let leads = |host: &lab::Host| {
+        let answer = host.sh("docker node inspect -f '{{.ManagerStatus.Leader}}' self");
+        answer.stdout.trim() == "true"
+    };
+    wait_until(240, "the new manager leads", || {
+        if let Some(leader) = [&h1, &h2].into_iter().find(|host| leads(host)) {
+            leader.restart_daemon().unwrap();
+        }
+        leads(&h4)
+    });
+    h3.start_daemon().unwrap();
+    eventually_eq(
+        30,
+        "Leader Reachable Reachable Reachable".to_owned(),
+        || manager_states(&h3),
+    );
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
 fn tasks_that_a_nodes_swarm_files_do_not_know_are_stopped() {
     if skip_on_docker("Docker's tasks end with its daemon") {
         return;

@@ -168,7 +168,7 @@ impl Manager {
             store.close().await;
             return Err(error.into());
         }
-        let peers = Peers::new(identity.clone(), store.clone());
+        let peers = Peers::new(identity.clone(), store.clone(), config.dir.clone());
         let stop = CancellationToken::new();
         let leadership = Leadership::new(store.clone(), peers.clone(), identity, stop.clone());
         let images = image_service::SourceSlot::default();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use raft_store::{MemberChange, Store};
 use swarm_wire::pb;
 use tokio::time::sleep;
+use tonic::Status;
 use tracing::{debug, info};
 
 use super::joining;
@@ -35,7 +36,7 @@ pub(super) async fn run(store: Store, identity: Identity, advertise: SocketAddr)
                 let joined = joining::ask(advertise, status.is_external, &identity, &others).await;
                 joined.map(drop)
             }
-            _ => Ok(()),
+            _ => Err(Status::unavailable("this manager has not caught up")),
         };
         match changed {
             Ok(()) => info!(addr, "telling the other managers of this one's address"),

@@ -5,5 +5,6 @@ pub(crate) mod access;
 pub(crate) mod config;
 pub(crate) mod grpc_store;
 pub(crate) mod peers;
+mod resolve;
 pub(crate) mod shared_key;
 pub(crate) mod state_watcher;

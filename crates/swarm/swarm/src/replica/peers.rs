@@ -1,6 +1,7 @@
 //! Connections to the other managers. They carry Raft's messages, and the calls that only the leader can answer.
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tracing::{info, warn};
 
+use super::resolve;
 use crate::ca::{Identity, MANAGER};
 use crate::rpc::{status_text, time_for, with_deadline};
 use crate::tls::dial::connect_lasting;
@@ -41,6 +43,8 @@ pub(crate) struct Peers(Arc<Inner>);
 struct Inner {
     identity: Identity,
     store: Store,
+    /// `<data-root>/swarm`.
+    dir: PathBuf,
     /// By raft id.
     links: Mutex<HashMap<u64, Connection>>,
 }
@@ -53,10 +57,11 @@ struct Connection {
 }
 
 impl Peers {
-    pub fn new(identity: Identity, store: Store) -> Self {
+    pub fn new(identity: Identity, store: Store, dir: PathBuf) -> Self {
         Self(Arc::new(Inner {
             identity,
             store,
+            dir,
             links: Mutex::default(),
         }))
     }
@@ -78,14 +83,11 @@ impl Peers {
         if let Some(channel) = open {
             return Ok(channel);
         }
-        let members = self.0.store.status().borrow().members.clone();
-        let member = members
-            .get(&raft_id)
-            .ok_or_else(|| Status::unavailable("the manager is not a member any more"))?;
+        let group = self.0.store.status().borrow().clone();
+        let addr = resolve::address(raft_id, &group, &self.0.identity, &self.0.dir).await?;
         // With an external store, a follower sends nothing that would show it that a manager has restarted.
         let live = self.0.identity.live.clone();
-        let channel =
-            connect_lasting(&member.addr, move || live.get().client.clone(), MANAGER).await?;
+        let channel = connect_lasting(&addr, move || live.get().client.clone(), MANAGER).await?;
         self.links().entry(raft_id).or_default().channel = Some(channel.clone());
         Ok(channel)
     }
