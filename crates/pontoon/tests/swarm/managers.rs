@@ -188,6 +188,13 @@ fn last_manager_forces_a_new_cluster() {
     wait_for_replicas(30, &h1, "web", "3/3");
     let task = task_on(&h3, "web");
     h1.ok("docker swarm update --max-snapshots 2");
+    if !is_docker() {
+        let refused = h3.sh("docker swarm init --force-new-cluster --cert-expiry 1m");
+        assert_ne!(refused.status, 0, "{refused:?}");
+        eventually_eq(10, "Leader Reachable Reachable".to_owned(), || {
+            manager_states(&h3)
+        });
+    }
     let settings = || {
         h3.ok("docker info -f '{{with .Swarm.Cluster.Spec}}{{.Raft.KeepOldSnapshots}} {{.Orchestration.TaskHistoryRetentionLimit}}{{end}}'")
     };

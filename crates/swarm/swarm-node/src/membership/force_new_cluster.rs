@@ -53,18 +53,16 @@ impl Cluster {
             .member()
             .ok_or_else(|| Error::system("this node's membership could not be resumed"))?;
         info!("this is the only manager of the swarm now");
-        let changed = self.change_settings(request).await;
+        let changed = self.change_settings(&request.spec).await;
         changed.map_err(|error| {
             error.context("this is the only manager now, but the swarm's settings are unchanged")
         })?;
         Ok(member.identity.node_id.clone())
     }
 
-    /// Takes the settings that the request has, and keeps the others.
-    async fn change_settings(&self, request: &api::InitRequest) -> Result<()> {
-        let mut given = request.spec.clone();
-        given.encryption_config.auto_lock_managers |= request.auto_lock_managers;
-        if given == api::Spec::default() {
+    /// Takes the settings that are given, and keeps the others.
+    async fn change_settings(&self, given: &api::Spec) -> Result<()> {
+        if *given == api::Spec::default() {
             return Ok(());
         }
         let swarm = self.inspect().await?.cluster_info;

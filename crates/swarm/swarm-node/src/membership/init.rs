@@ -13,8 +13,13 @@ use crate::node::Cluster;
 use crate::state_file::{self, StateFile};
 
 impl Cluster {
-    pub async fn init(&self, request: api::InitRequest) -> Result<String> {
+    pub async fn init(&self, mut request: api::InitRequest) -> Result<String> {
         let _transition = self.node.transition.lock().await;
+        request.spec.encryption_config.auto_lock_managers |= request.auto_lock_managers;
+        let spec = cluster_spec_pb(request.spec.clone())?;
+        swarm::control::check_cluster_spec(&spec).map_err(|status| {
+            errors::from_status(status).context("error updating cluster settings")
+        })?;
         if request.force_new_cluster && self.node.has_stored_membership() {
             return self.force_new_cluster(&request).await;
         }
@@ -31,12 +36,6 @@ impl Cluster {
             config.default_advertise_addr.as_deref(),
             addresses::only_address,
         )?;
-        let mut spec = request.spec;
-        spec.encryption_config.auto_lock_managers |= request.auto_lock_managers;
-        let spec = cluster_spec_pb(spec)?;
-        swarm::control::check_cluster_spec(&spec).map_err(|status| {
-            errors::from_status(status).context("error updating cluster settings")
-        })?;
         let mut host_networks = self.node.networks.host_networks();
         host_networks.push(addresses.local.into());
         let init = manager::Init {
