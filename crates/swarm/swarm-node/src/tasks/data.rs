@@ -1,8 +1,9 @@
 //! A task's volumes and folders: whether they are the right ones, and what the leader has to know about them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use engine_types::container::{InspectResponse, Mount, VolumeOptions};
 use engine_types::id::is_id;
@@ -26,14 +27,17 @@ const SCRATCH: [&str; 6] = [
     "/var/tmp",
 ];
 
+/// The time that a restore gets between creating a volume and creating the container that fills it.
+const RESTORE_BEGINS: Duration = Duration::from_secs(2);
+
 pub struct TaskData {
     task: Arc<pb::Task>,
     context: Arc<NodeContext>,
     /// The [`data::identity`] of each folder at the time when the container ran.
     identities: BTreeMap<String, (u64, u64)>,
     has_run: bool,
-    /// The volumes that the task has waited for.
-    awaited: BTreeSet<String>,
+    /// One of its volumes was gone, and may be restored meanwhile.
+    has_waited: bool,
 }
 
 /// Lists the claims that the leader has given a task.
@@ -63,7 +67,7 @@ impl TaskData {
             context,
             identities: BTreeMap::new(),
             has_run: false,
-            awaited: BTreeSet::new(),
+            has_waited: false,
         }
     }
 
@@ -120,35 +124,35 @@ impl TaskData {
                 )));
             }
             if is_absent && is_expected {
-                self.awaited.insert(name.clone());
+                self.has_waited = true;
                 return Err(TaskError::Temporary(format!(
                     "volume {name} is gone from this node: scale the service to 0, and restore it there; \
                      after `docker volume create {name}` there, the task starts without its data"
                 )));
             }
-            if self.awaited.contains(&name)
-                && self.is_being_restored(&name).await.map_err(temporary)?
-            {
-                return Err(TaskError::Temporary(format!(
-                    "volume {name} is being restored: the task starts when no other container uses it"
-                )));
+        }
+        if self.has_waited {
+            tokio::time::sleep(RESTORE_BEGINS).await;
+            for (mount, name) in self.mounted() {
+                if !mount.place.is_folder()
+                    && self.is_being_restored(&name).await.map_err(temporary)?
+                {
+                    return Err(TaskError::Temporary(format!(
+                        "volume {name} is being restored: the task starts when no other container uses it"
+                    )));
+                }
             }
         }
         Ok(())
     }
 
-    /// Whether a user's container has the volume and has not ended. `docker run -v` creates a volume before it fills it.
+    /// Whether a user's container has the volume and has not ended.
     async fn is_being_restored(&self, volume: &str) -> Result<bool> {
+        let engine = &self.context.engine;
         let filters = Filters([("volume".to_owned(), vec![volume.to_owned()])].into());
-        let users = self
-            .context
-            .engine
-            .list(true, None, false, &filters)
-            .await?;
+        let users = engine.list(true, None, false, &filters).await?;
         Ok(users.into_iter().any(|user| {
-            let is_task = user
-                .labels
-                .is_some_and(|labels| labels.contains_key(TASK_LABEL));
+            let is_task = user.labels.unwrap_or_default().contains_key(TASK_LABEL);
             !is_task && !["exited", "dead"].contains(&user.state.as_str())
         }))
     }
