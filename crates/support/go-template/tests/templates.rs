@@ -277,7 +277,9 @@ proptest! {
             let count = |word| source.matches(word).count();
             prop_assert_eq!(count("if") + count("with") + count("range"), count("end"));
             if let Err(error) = expand(&source, Dialect::Service) {
-                prop_assert!(error.contains("can't evaluate field"), "{}", error);
+                // Only the values show these two.
+                let is_of_value = error.contains("can't evaluate field") || error.contains("printing this field");
+                prop_assert!(is_of_value, "{}", error);
             }
         }
     }
