@@ -231,6 +231,9 @@ fn cached_steps(host: &Host, flags: &str) -> Vec<u32> {
 
 #[lab::test(quick)]
 fn files_arrive_with_their_owners_and_only_a_changed_source_misses_the_cache() {
+    if skip_on_docker("Docker 20.10 misses its cache in the second build, which has a proxy") {
+        return;
+    }
     let lab = TestLab::new(&[1]);
     let [host] = lab.hosts();
     let dockerfile = "FROM busybox AS base
@@ -433,6 +436,9 @@ fn a_prune_spares_a_running_build_and_only_builds_that_name_an_image_trust_it() 
 
 #[lab::test(full)]
 fn a_copy_gives_no_privileges_and_empty_variables_stop_the_build() {
+    if skip_on_docker("Docker refuses these steps in other words") {
+        return;
+    }
     let lab = TestLab::new(&[1]);
     let [host] = lab.hosts();
     let dockerfile = "FROM busybox AS base

@@ -201,7 +201,8 @@ fn invalid_configuration_stops_the_daemon() {
             "{config} {flags}: {}",
             output.stderr
         );
-        assert!(!h1.dir().join("docker.sock").exists());
+        // dockerd may leave its socket behind.
+        assert!(is_docker() || !h1.dir().join("docker.sock").exists());
     }
     lab.assert_clean();
 }

@@ -1,7 +1,7 @@
 //! Images are imported, saved, loaded, tagged and removed.
 
 use crate::common::container::run;
-use crate::common::{Shell as _, TestLab};
+use crate::common::{Shell as _, TestLab, skip_on_docker};
 
 #[lab::test(full)]
 fn images_are_imported_saved_loaded_tagged_and_removed() {
@@ -150,6 +150,9 @@ fn platforms_filters_and_unused_tags() {
 
 #[lab::test(full)]
 fn containers_and_services_take_the_same_image_names() {
+    if skip_on_docker("Docker 20.10 takes no IPv6 address as a registry") {
+        return;
+    }
     let lab = TestLab::swarm(&[1]);
     let [h1] = lab.hosts();
     for name in ["[fd00::5]:5000/app:1", "Registry/app:1"] {

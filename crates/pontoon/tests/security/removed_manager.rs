@@ -1,10 +1,14 @@
 //! Rights of a manager that was demoted or removed.
 
 use crate::common::swarm::{node_id, swarm_join_as};
-use crate::common::{Shell as _, TestLab, start_daemon, swarm_init, wait_until};
+use crate::common::{Shell as _, TestLab, skip_on_docker, start_daemon, swarm_init, wait_until};
 
 #[lab::test(full)]
 fn removed_manager_is_refused_also_for_calls_that_it_forwards() {
+    if skip_on_docker("a demoted manager of Docker keeps its rights until its certificate expires")
+    {
+        return;
+    }
     let lab = TestLab::without_daemons(&[2]);
     let [h1, h2] = lab.hosts();
     start_daemon(&h1, &[]);
