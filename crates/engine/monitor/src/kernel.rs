@@ -21,11 +21,17 @@ pub(crate) fn fork() -> io::Result<Option<i32>> {
 }
 
 /// Keeps the inherited descriptors, such as the API's socket, from the runtime and the container.
+/// `close_range` can do that only since Linux 5.11, and the tests' oldest kernel is 5.10.
 pub(crate) fn hide_descriptors() -> io::Result<()> {
-    let flags = libc::CLOSE_RANGE_CLOEXEC;
-    // SAFETY: with this flag, the call closes nothing.
-    let result = unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, flags) };
-    check(result as libc::c_int).map(drop)
+    for entry in std::fs::read_dir("/proc/self/fd")? {
+        let name = entry?.file_name();
+        let descriptor = name.to_string_lossy().parse().map_err(io::Error::other)?;
+        if descriptor > libc::STDERR_FILENO {
+            // SAFETY: the call only sets a flag of an open descriptor.
+            check(unsafe { libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) })?;
+        }
+    }
+    Ok(())
 }
 
 /// Blocks all signals: the monitor ends with its process. Returns a file that is readable after a child has ended.

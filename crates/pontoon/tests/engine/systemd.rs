@@ -6,6 +6,7 @@ use std::sync::mpsc::{self, Receiver};
 use crate::common::background::Background;
 use crate::common::container::{inspect, run};
 use crate::common::{Shell as _, TestLab, binary, skip_on_docker, wait_until};
+use crate::host_programs::write_script;
 use lab::Host;
 
 const SERVICE: &str = include_str!("../../../../packaging/host/pontoon.service");
@@ -99,6 +100,29 @@ fn sockets_notifications_and_watchdog() {
         inspect(&h1, "c1", "{{.State.Pid}} {{.State.StartedAt}}"),
         started
     );
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn a_runtime_gets_none_of_the_daemons_descriptors() {
+    if skip_on_docker("the systemd units are Pontoon's") {
+        return;
+    }
+    let lab = TestLab::without_daemons(&[1]);
+    let [h1] = lab.hosts();
+    let _systemd = notifications(&h1);
+    let seen = h1.dir().join("seen");
+    let script = format!(
+        r#"case " $* " in *" create "*) ls -l /proc/self/fd >{};; esac; exec runc "$@""#,
+        seen.display()
+    );
+    let runtime = write_script(&h1, "curious", &script);
+    let _daemon = activate(&h1, &format!("--add-runtime=curious={}", runtime.display()));
+    h1.import_busybox().unwrap();
+    h1.ok("docker run --rm --runtime curious busybox true");
+    let seen = std::fs::read_to_string(seen).unwrap();
+    assert!(seen.contains("pipe:"), "{seen}");
+    assert!(!seen.contains("socket:"), "{seen}");
     lab.assert_clean();
 }
 
