@@ -139,6 +139,47 @@ fn data_belongs_to_its_volume() {
 }
 
 #[lab::test(full)]
+fn a_task_waits_for_the_restore_of_just_the_volumes_that_were_gone() {
+    if skip_on_docker("Docker knows nothing of a task's volumes") {
+        return;
+    }
+    let lab = TestLab::swarm(&[1]);
+    let [h1] = lab.hosts();
+    let says = |text: &str| {
+        wait_until(60, text, || {
+            h1.ok("docker service ps --no-trunc -f desired-state=running db")
+                .contains(text)
+        });
+    };
+    let restore = "docker run -d --name wal -v wal:/data busybox sleep 1d";
+    h1.ok("docker run -d --name certbot -v certs:/certs busybox sleep 1d");
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name db --mount src=data,dst=/data --mount src=wal,dst=/wal --mount src=certs,dst=/certs,ro \
+         busybox sh -c 'echo open | tee -a /wal/log >>/data/log; sleep 1d'"
+    ));
+    eventually_eq(60, "open".to_owned(), || log(&h1, "data"));
+    wait_for_replicas(60, &h1, "db", "1/1");
+    h1.ok("docker node update --availability drain h1");
+    wait_until(60, "the volumes are removed", || {
+        let line = "docker container prune -f && docker volume rm -f data wal";
+        h1.sh(line).status == 0
+    });
+    h1.ok("docker node update --availability active h1");
+    says("volume data is gone");
+
+    h1.ok(restore);
+    h1.ok("docker volume create data");
+    says("volume wal is being restored");
+    // An aborted restore must not leave the task with an empty volume.
+    h1.ok("docker rm -f wal && docker volume rm wal");
+    says("volume wal is gone");
+    h1.ok(restore);
+    h1.ok("docker exec wal sh -c 'echo restored >/data/log' && docker rm -f wal");
+    eventually_eq(60, "restored open".to_owned(), || log(&h1, "wal"));
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
 fn a_volume_that_is_gone_is_not_replaced_by_an_empty_one() {
     if skip_on_docker("Docker knows nothing of a task's volumes") {
         return;

@@ -1,6 +1,6 @@
 //! A task's volumes and folders: whether they are the right ones, and what the leader has to know about them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,8 +36,12 @@ pub struct TaskData {
     /// The [`data::identity`] of each folder at the time when the container ran.
     identities: BTreeMap<String, (u64, u64)>,
     has_run: bool,
-    /// One of its volumes was gone, and may be restored meanwhile.
-    has_waited: bool,
+    /// The volumes that were gone, and may be restored meanwhile.
+    awaited: BTreeSet<String>,
+}
+
+fn temporary(error: Error) -> TaskError {
+    TaskError::Temporary(error.message)
 }
 
 /// Lists the claims that the leader has given a task.
@@ -67,7 +71,7 @@ impl TaskData {
             context,
             identities: BTreeMap::new(),
             has_run: false,
-            has_waited: false,
+            awaited: BTreeSet::new(),
         }
     }
 
@@ -87,10 +91,28 @@ impl TaskData {
 
     /// Refuses to start on an empty stand-in for the task's data.
     pub async fn check(&mut self) -> Result<(), TaskError> {
+        self.check_presence().await?;
+        if self.awaited.is_empty() {
+            return Ok(());
+        }
+        tokio::time::sleep(RESTORE_BEGINS).await;
+        for name in &self.awaited {
+            if self.is_being_restored(name).await.map_err(temporary)? {
+                return Err(TaskError::Temporary(format!(
+                    "volume {name} is being restored: the task starts when no other container uses it"
+                )));
+            }
+        }
+        // The user may have aborted a restore, and removed its volume.
+        self.check_presence().await
+    }
+
+    /// Fails if a volume or a share is absent, and notes each volume that is.
+    async fn check_presence(&mut self) -> Result<(), TaskError> {
         let engine = &self.context.engine;
         let marks = Marks::of(&self.task).unwrap_or_default();
         let expected = homes::expected_volumes(&self.task);
-        let temporary = |error: Error| TaskError::Temporary(error.message);
+        let mut gone = Vec::new();
         for (mount, name) in self.mounted() {
             let is_marked = marks.generations.contains_key(&mount.place);
             let is_share = marks.shares.contains(&mount.place);
@@ -124,26 +146,17 @@ impl TaskData {
                 )));
             }
             if is_absent && is_expected {
-                self.has_waited = true;
-                return Err(TaskError::Temporary(format!(
-                    "volume {name} is gone from this node: scale the service to 0, and restore it there; \
-                     after `docker volume create {name}` there, the task starts without its data"
-                )));
+                self.awaited.insert(name.clone());
+                gone.push(name);
             }
         }
-        if self.has_waited {
-            tokio::time::sleep(RESTORE_BEGINS).await;
-            for (mount, name) in self.mounted() {
-                if !mount.place.is_folder()
-                    && self.is_being_restored(&name).await.map_err(temporary)?
-                {
-                    return Err(TaskError::Temporary(format!(
-                        "volume {name} is being restored: the task starts when no other container uses it"
-                    )));
-                }
-            }
+        match gone.first() {
+            Some(name) => Err(TaskError::Temporary(format!(
+                "volume {name} is gone from this node: scale the service to 0, and restore it there; \
+                 after `docker volume create {name}` there, the task starts without its data"
+            ))),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Whether a user's container has the volume and has not ended.
