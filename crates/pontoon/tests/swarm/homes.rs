@@ -170,11 +170,13 @@ fn a_task_waits_for_the_restore_of_just_the_volumes_that_were_gone() {
     h1.ok(restore);
     h1.ok("docker volume create data");
     says("volume wal is being restored");
-    // An aborted restore must not leave the task with an empty volume.
+    // One restore is aborted while another runs.
+    h1.ok("docker run -d --name data -v data:/data busybox sleep 1d");
+    says("volume data is being restored");
     h1.ok("docker rm -f wal && docker volume rm wal");
     says("volume wal is gone");
     h1.ok(restore);
-    h1.ok("docker exec wal sh -c 'echo restored >/data/log' && docker rm -f wal");
+    h1.ok("docker exec wal sh -c 'echo restored >/data/log' && docker rm -f wal data");
     eventually_eq(60, "restored open".to_owned(), || log(&h1, "wal"));
     lab.assert_clean();
 }
