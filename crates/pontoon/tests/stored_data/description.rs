@@ -27,7 +27,11 @@ const CHANGING_AT_BOOT: &[&str] = &[
     ".CgroupnsMode",
     "container /site.",
     "container /shop_api.",
+    "container /blog_db.",
+    // A scheduled job makes up for the run that it has missed.
+    ".JobStatus.",
     "network app.Created",
+    "network blog_default.Created",
     "network shop_default.Created",
     "network ingress.Created",
     "network bridge.",

@@ -9,8 +9,13 @@ use crate::common::mesh::host_states;
 use crate::common::{Shell as _, binary, eventually_eq, last_release, wait_until};
 use crate::description::{assert_nothing_lost, describe, flatten};
 use crate::site::{Sharing, Site};
+use crate::stack;
 
 const TAR: &str = "tar --xattrs --xattrs-include=* --numeric-owner --sparse";
+
+const BEFORE_0_7: [&str; 6] = [
+    "a3e5faf", "16a60e5", "0f95895", "e4f13a2", "be25e5f", "c67d143",
+];
 
 fn archive(release: &str, sharing: Sharing) -> PathBuf {
     let name = format!("tests/stored_data/fixtures/{release}/{sharing:?}.tar.gz");
@@ -43,8 +48,13 @@ fn opens(release: &str, sharing: Sharing) {
     let before = before.lines().map(str::to_owned).collect();
     assert_nothing_lost(before, &site.hosts, true);
     let advice = site.hosts[0].sh(&format!("{} doctor", binary().display()));
-    assert!(advice.stdout.contains("grow without limit"), "{advice:?}");
+    let is_before_0_7 = BEFORE_0_7.contains(&release);
+    let has_unlimited_logs = advice.stdout.contains("grow without limit");
+    assert_eq!(has_unlimited_logs, is_before_0_7, "{advice:?}");
     site.assert_works();
+    if site.is_swarm() && !is_before_0_7 {
+        stack::assert_works(&site);
+    }
     site.lab.assert_clean();
 }
 
@@ -143,7 +153,7 @@ fn cluster_store_of_be25e5f_opens() {
     opens("be25e5f", Sharing::ClusterStore);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn swarm_of_c67d143_opens() {
     opens("c67d143", Sharing::Swarm);
 }
@@ -158,7 +168,7 @@ fn swarm_store_of_c67d143_opens() {
     opens("c67d143", Sharing::SwarmStore);
 }
 
-#[lab::test(quick)]
+#[lab::test(full)]
 fn mesh_of_c67d143_opens() {
     opens("c67d143", Sharing::Mesh);
 }
@@ -166,6 +176,31 @@ fn mesh_of_c67d143_opens() {
 #[lab::test(full)]
 fn cluster_store_of_c67d143_opens() {
     opens("c67d143", Sharing::ClusterStore);
+}
+
+#[lab::test(quick)]
+fn swarm_of_761e0a5_opens() {
+    opens("761e0a5", Sharing::Swarm);
+}
+
+#[lab::test(full)]
+fn anywhere_of_761e0a5_opens() {
+    opens("761e0a5", Sharing::Anywhere);
+}
+
+#[lab::test(full)]
+fn swarm_store_of_761e0a5_opens() {
+    opens("761e0a5", Sharing::SwarmStore);
+}
+
+#[lab::test(quick)]
+fn mesh_of_761e0a5_opens() {
+    opens("761e0a5", Sharing::Mesh);
+}
+
+#[lab::test(full)]
+fn cluster_store_of_761e0a5_opens() {
+    opens("761e0a5", Sharing::ClusterStore);
 }
 
 #[lab::test(full)]
@@ -219,6 +254,9 @@ fn write(sharing: Sharing) {
     let site = Site::new(sharing);
     site.on_both(site.starter(&last_release::program()));
     site.fill();
+    if site.is_swarm() {
+        stack::fill(&site);
+    }
     let dir = lab_dir(&site);
     let objects: Vec<_> = describe(&site.hosts).into_iter().collect();
     std::fs::write(dir.join("objects.txt"), objects.join("\n")).unwrap();

@@ -11,3 +11,4 @@ mod plugin_upgrade;
 mod power_cuts;
 mod rolling_upgrade;
 mod site;
+mod stack;

@@ -57,7 +57,7 @@ impl Site {
         }
     }
 
-    fn is_swarm(&self) -> bool {
+    pub fn is_swarm(&self) -> bool {
         !matches!(self.sharing, Sharing::Mesh | Sharing::ClusterStore)
     }
 
