@@ -238,18 +238,21 @@ fn a_manager_follows_a_leader_that_has_joined_while_it_was_down() {
         let answer = host.sh("docker node inspect -f '{{.ManagerStatus.Leader}}' self");
         answer.stdout.trim() == "true"
     };
-    wait_until(240, "the new manager leads", || {
-        if let Some(leader) = [&h1, &h2].into_iter().find(|host| leads(host)) {
-            leader.restart_daemon().unwrap();
+    // A leader hands over to the lowest Raft id, so two managers could take turns for ever.
+    wait_until(60, "h1 is no manager", || {
+        h4.sh("docker node demote h1");
+        manager_states(&h4) == "Leader Reachable Unreachable"
+    });
+    wait_until(120, "the new manager leads", || {
+        if leads(&h2) {
+            h2.restart_daemon().unwrap();
         }
         leads(&h4)
     });
     h3.start_daemon().unwrap();
-    eventually_eq(
-        30,
-        "Leader Reachable Reachable Reachable".to_owned(),
-        || manager_states(&h3),
-    );
+    eventually_eq(30, "Leader Reachable Reachable".to_owned(), || {
+        manager_states(&h3)
+    });
     lab.assert_clean();
 }
 
