@@ -24,8 +24,8 @@ mod last_manual;
 mod machine;
 mod site_events;
 
-/// How long a command that is marked as waiting is repeated.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a command that is marked as waiting is repeated. On busy cores, the site's images take over a minute to reach the workers.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 macro_rules! pages {
     ($($test:ident $tier:tt: $($page:literal)+;)*) => {
