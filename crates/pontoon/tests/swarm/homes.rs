@@ -168,16 +168,93 @@ fn a_task_waits_for_the_restore_of_just_the_volumes_that_were_gone() {
     says("volume data is gone");
 
     h1.ok(restore);
-    h1.ok("docker volume create data");
-    says("volume wal is being restored");
+    h1.ok("docker run --rm -v data:/data busybox sh -c 'echo restored >/data/log'");
+    says("volume wal is being restored: the task starts when container wal is removed");
     // One restore is aborted while another runs.
     h1.ok("docker run -d --name data -v data:/data busybox sleep 1d");
     says("volume data is being restored");
     h1.ok("docker rm -f wal && docker volume rm wal");
     says("volume wal is gone");
     h1.ok(restore);
+    h1.ok("docker run -d --name reader -v wal:/data:ro busybox sleep 1d");
     h1.ok("docker exec wal sh -c 'echo restored >/data/log' && docker rm -f wal data");
     eventually_eq(60, "restored open".to_owned(), || log(&h1, "wal"));
+    lab.assert_clean();
+}
+
+#[lab::test(full)]
+fn no_task_starts_on_a_lost_volume_before_its_restore_has_ended() {
+    if skip_on_docker("Docker knows nothing of a task's volumes") {
+        return;
+    }
+    let lab = TestLab::swarm(&[1]);
+    let [h1] = lab.hosts();
+    let all_say = |services: &str, count: usize, text: &str| {
+        let line = format!(
+            "docker service ps --no-trunc --format '{{{{.DesiredState}}}} {{{{.Error}}}}' {services} | grep -v ^Shutdown"
+        );
+        eventually_eq(60, count, || h1.sh(&line).stdout.matches(text).count());
+    };
+    let create = |options: &str, command: &str| {
+        h1.ok(&format!(
+            "docker service create -d --no-resolve-image --stop-grace-period 0s --mount src=data,dst=/data {options} \
+             busybox sh -c 'echo $(cat /data/rows) >>/data/log; {command}'"
+        ));
+    };
+    h1.ok("docker run --rm -v data:/data busybox sh -c 'echo old >/data/rows'");
+    create("--name db", "sleep 1d");
+    wait_for_replicas(60, &h1, "db", "1/1");
+    create("--name agent --mode global", "sleep 1d");
+    wait_for_replicas(60, &h1, "agent", "1/1");
+    h1.ok("docker node update --availability drain h1");
+    wait_until(60, "the volume is removed", || {
+        let line = "docker container prune -f && docker volume rm data";
+        h1.sh(line).status == 0
+    });
+    create("--name second", "sleep 1d");
+    h1.ok("docker node update --availability active h1");
+    all_say("db second agent", 3, "volume data is gone");
+    h1.ok("docker service rm agent");
+    wait_until(60, "the agent's task is removed", || {
+        h1.ok("docker node ps -q -f name=agent").is_empty()
+    });
+
+    // Neither new tasks nor readers pass an empty volume off as the data.
+    h1.ok("docker service scale -d db=2");
+    all_say("db second", 3, "volume data is gone");
+    h1.ok("docker run --rm -v data:/data:ro busybox ls /data");
+    all_say("db second", 3, "is still empty");
+    h1.ok(&format!(
+        "{CREATE_SERVICE} --name reader --mode global --mount src=data,dst=/data,ro busybox sleep 1d"
+    ));
+    wait_for_replicas(60, &h1, "reader", "1/1");
+    h1.ok("docker service update -d --force second");
+    all_say("db second", 3, "is still empty");
+
+    h1.ok("docker run -d --name restore -v data:/data busybox sh -c 'echo first >/data/rows; sleep 1d'");
+    all_say("db second", 3, "is being restored");
+    // No task that has seen the loss is left, and the daemon is a new one.
+    h1.ok("docker service rm second && docker service scale -d db=0");
+    eventually_eq(60, String::new(), || h1.ok("docker service ps -q db"));
+    h1.restart_daemon().unwrap();
+    wait_until(60, "the manager is back", || {
+        h1.sh("docker service scale -d db=1").status == 0
+    });
+    create("--name backup --mode replicated-job", "true");
+    all_say("db backup", 2, "is being restored");
+
+    // A stopped container can still restore files.
+    h1.ok("docker kill restore && docker wait restore && sleep 3");
+    h1.ok(&format!(
+        "cd {} && echo first last >rows && docker cp rows restore:/data/ && docker rm restore",
+        h1.dir().display()
+    ));
+    eventually_eq(60, "first last first last".to_owned(), || log(&h1, "data"));
+
+    // From now on, a user's writer holds up nothing.
+    h1.ok("docker run -d --name writer -v data:/data busybox sleep 1d");
+    create("--name third", "sleep 1d");
+    wait_for_replicas(60, &h1, "third", "1/1");
     lab.assert_clean();
 }
 
@@ -222,8 +299,15 @@ fn a_volume_that_is_gone_is_not_replaced_by_an_empty_one() {
     waits();
     h1.ok("docker volume rm data");
     assert_eq!(h2.ok("docker volume ls -q"), "");
-    h2.ok("docker volume create data");
+    h1.ok("docker service scale -d db=0");
+    wait_until(60, "the task is removed", || {
+        h1.ok("docker service ps -q -f desired-state=running db")
+            .is_empty()
+    });
+    h1.ok("docker node update --availability pause h1 && docker service scale -d db=1");
     eventually_eq(60, "open".to_owned(), || log(&h2, "data"));
+    wait_for_replicas(60, &h1, "db", "1/1");
+    h1.ok("docker node update --availability active h1");
 
     // It is restored while the task waits.
     h1.ok("docker node update --availability drain h2");

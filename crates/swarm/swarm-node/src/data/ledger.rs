@@ -1,4 +1,4 @@
-//! `task-data.json`: the claims of tasks on this node's volumes and folders, and the volumes that slots keep for an image's `VOLUME`.
+//! `task-data.json`: the claims of tasks on this node's volumes and folders, the volumes that slots keep for an image's `VOLUME`, and lost volumes.
 //!
 //! It lies beside the folder `swarm`, so that it stays with the data when the node leaves, or when a manager's backup is restored.
 
@@ -21,6 +21,8 @@ use super::blocking::blocking;
 pub struct Entries {
     claims: Vec<Claim>,
     pub image_volumes: Vec<ImageVolume>,
+    /// The volumes that a writer has found gone, until they are restored or given up.
+    pub lost_volumes: BTreeSet<String>,
 }
 
 impl disk::json::Record for Entries {

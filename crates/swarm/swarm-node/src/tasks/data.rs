@@ -1,13 +1,12 @@
 //! A task's volumes and folders: whether they are the right ones, and what the leader has to know about them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use engine_types::container::{InspectResponse, Mount, VolumeOptions};
 use engine_types::id::is_id;
-use engine_types::{Error, ErrorKind, Filters, Result};
+use engine_types::{Error, ErrorKind, Result};
 use swarm::agent::TaskError;
 use swarm::homes::{self, IMAGE_VOLUMES, Marks, Mounted};
 use swarm_wire::pb;
@@ -15,7 +14,8 @@ use swarm_wire::pb::data_report::Kind;
 
 use super::container_request::expanded_spec;
 use super::context::NodeContext;
-use crate::data::{self, Claim, ImageVolume, Storage, TASK_LABEL, within_deadline};
+use super::restore;
+use crate::data::{self, Claim, ImageVolume, Storage, within_deadline};
 
 /// An image's `VOLUME` in these folders is scratch space, which each task gets anew.
 const SCRATCH: [&str; 6] = [
@@ -27,17 +27,12 @@ const SCRATCH: [&str; 6] = [
     "/var/tmp",
 ];
 
-/// The time that a restore gets between creating a volume and creating the container that fills it.
-const RESTORE_BEGINS: Duration = Duration::from_secs(2);
-
 pub struct TaskData {
     task: Arc<pb::Task>,
     context: Arc<NodeContext>,
     /// The [`data::identity`] of each folder at the time when the container ran.
     identities: BTreeMap<String, (u64, u64)>,
     has_run: bool,
-    /// The volumes that were gone, and may be restored meanwhile.
-    awaited: BTreeSet<String>,
 }
 
 fn temporary(error: Error) -> TaskError {
@@ -71,7 +66,6 @@ impl TaskData {
             context,
             identities: BTreeMap::new(),
             has_run: false,
-            awaited: BTreeSet::new(),
         }
     }
 
@@ -89,26 +83,17 @@ impl TaskData {
         mounted.into_iter().filter_map(named).collect()
     }
 
-    /// Refuses to start on an empty stand-in for the task's data.
-    pub async fn check(&mut self) -> Result<(), TaskError> {
-        self.check_presence().await?;
-        if self.awaited.is_empty() {
-            return Ok(());
-        }
-        tokio::time::sleep(RESTORE_BEGINS).await;
-        for name in &self.awaited {
-            if self.is_being_restored(name).await.map_err(temporary)? {
-                return Err(TaskError::Temporary(format!(
-                    "volume {name} is being restored: the task starts when no other container uses it"
-                )));
-            }
-        }
-        // The user may have aborted a restore, and removed its volume.
-        self.check_presence().await
+    /// Refuses to start on an empty stand-in for the task's data, or on a part of it.
+    pub async fn check(&self) -> Result<(), TaskError> {
+        let gone = self.gone_volumes().await?;
+        let mut volumes = self.mounted();
+        volumes.retain(|(mount, _)| !mount.place.is_folder());
+        let restored = restore::check(&self.context, &self.task, volumes, gone);
+        restored.await.map_err(temporary)
     }
 
-    /// Fails if a volume or a share is absent, and notes each volume that is.
-    async fn check_presence(&mut self) -> Result<(), TaskError> {
+    /// Lists the volumes that the task needs and does not find. Fails if a share is absent.
+    async fn gone_volumes(&self) -> Result<Vec<String>, TaskError> {
         let engine = &self.context.engine;
         let marks = Marks::of(&self.task).unwrap_or_default();
         let expected = homes::expected_volumes(&self.task);
@@ -116,7 +101,8 @@ impl TaskData {
         for (mount, name) in self.mounted() {
             let is_marked = marks.generations.contains_key(&mount.place);
             let is_share = marks.shares.contains(&mount.place);
-            let mut is_expected = expected.contains(&&*name);
+            let is_borrowed = marks.borrowed.contains(&mount.place);
+            let mut is_expected = is_borrowed || expected.contains(&&*name);
             if !is_marked && !is_share && !is_expected || mount.has_shared_propagation {
                 continue;
             }
@@ -146,28 +132,10 @@ impl TaskData {
                 )));
             }
             if is_absent && is_expected {
-                self.awaited.insert(name.clone());
                 gone.push(name);
             }
         }
-        match gone.first() {
-            Some(name) => Err(TaskError::Temporary(format!(
-                "volume {name} is gone from this node: scale the service to 0, and restore it there; \
-                 after `docker volume create {name}` there, the task starts without its data"
-            ))),
-            None => Ok(()),
-        }
-    }
-
-    /// Whether a user's container has the volume and has not ended.
-    async fn is_being_restored(&self, volume: &str) -> Result<bool> {
-        let engine = &self.context.engine;
-        let filters = Filters([("volume".to_owned(), vec![volume.to_owned()])].into());
-        let users = engine.list(true, None, false, &filters).await?;
-        Ok(users.into_iter().any(|user| {
-            let is_task = user.labels.unwrap_or_default().contains_key(TASK_LABEL);
-            !is_task && !["exited", "dead"].contains(&user.state.as_str())
-        }))
+        Ok(gone)
     }
 
     /// Tells what the task will get for a volume that this node has never had: a plugin's volume, or what its options mount.

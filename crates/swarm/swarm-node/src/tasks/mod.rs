@@ -14,6 +14,7 @@ mod image;
 pub mod leftovers;
 mod logs;
 mod questions;
+mod restore;
 mod secret_files;
 
 pub use attachments::{ATTACH_TIMEOUT, Attachment};

@@ -12,9 +12,9 @@ use super::marks::{Marks, expect_no_longer};
 use super::messages::note_other_copy;
 use super::moving::Move;
 use super::places::{self, Mounted, Place, Storage};
-use super::record::{self, Kind, User};
+use super::record::{self, DataCopy, Kind, User};
 use super::release::end_release;
-use super::spec::{has_opted_out, label, width};
+use super::spec::{has_opted_out, is_tied, label, width};
 use crate::ext::{NodeExt as _, TaskExt as _};
 use crate::pass::{Pass, time};
 
@@ -28,10 +28,12 @@ pub(crate) fn place(pass: &mut Pass, task: &mut pb::Task) -> Result<(), Error> {
     note_other_copy(&atlas, task);
     if atlas.spec(task).and_then(width).is_some() {
         for mount in unclaimed(&atlas, task) {
-            let is_new = record::copy(&state, &task.node_id, &mount.place).is_none();
+            let kind = record::copy(&state, &task.node_id, &mount.place).map(|copy| copy.kind);
             record::claim(pass, &User::of(task), &mount.place, &task.node_id)?;
-            if is_new {
+            if kind.is_none_or(|kind| kind == Kind::New) {
                 expect_no_longer(task, &mount.place);
+            }
+            if kind.is_none() {
                 record::change(pass, &task.node_id, &mount.place, |copy| {
                     copy.kind = Kind::New
                 })?;
@@ -59,18 +61,30 @@ fn unclaimed(atlas: &Atlas, task: &pb::Task) -> Vec<Mounted> {
     mounts
 }
 
+/// Whether a replica has written to the copy, and will come back to it.
+fn has_live_data(state: &State, place: &Place, copy: &DataCopy) -> bool {
+    let comes_back = |user: &User| {
+        let spec = user.service(state).and_then(|own| own.spec.as_ref());
+        user.writes(state, place) && spec.is_some_and(is_tied)
+    };
+    copy.kind == Kind::Local && copy.users.iter().any(comes_back)
+}
+
 /// `claimed` is the state with the task's claims.
 fn marks(atlas: &Atlas, claimed: &State, task: &pb::Task) -> Marks {
     let mut marks = Marks::default();
     let is_global = atlas.spec(task).and_then(width).is_none();
-    let mounts = if is_global {
-        Vec::new()
-    } else {
-        places::local(task)
-    };
-    for mount in mounts {
+    for mount in places::local(task) {
         let copy = record::copy(claimed, &task.node_id, &mount.place);
-        if let Some(copy) = copy.filter(|copy| !copy.users.is_empty() || copy.kind == Kind::Found) {
+        if is_global {
+            if mount.is_plain_volume
+                && copy.is_some_and(|copy| has_live_data(claimed, &mount.place, &copy))
+            {
+                marks.borrowed.insert(mount.place);
+            }
+        } else if let Some(copy) =
+            copy.filter(|copy| !copy.users.is_empty() || copy.kind == Kind::Found)
+        {
             marks.generations.insert(mount.place, copy.generation);
         } else if mount.storage == Storage::Node && atlas.is_share(&mount.place) {
             marks.shares.insert(mount.place);

@@ -26,6 +26,8 @@ pub struct Marks {
     pub unplaced: BTreeSet<Place>,
     /// The places that other nodes have as shares.
     pub shares: BTreeSet<Place>,
+    /// The volumes of a global task in which a replicated service has data on this node.
+    pub borrowed: BTreeSet<Place>,
     /// The slot's volumes for an image's `VOLUME` are on this node.
     pub has_image_volumes: bool,
 }
@@ -71,7 +73,7 @@ pub(super) fn expect_no_longer(task: &mut pb::Task, place: &Place) {
 }
 
 /// Marks a new task with the volumes of its predecessor. One without a predecessor may start afresh: its service is new, or was scaled
-/// to 0, which is when users empty a database.
+/// to 0, which is when users empty a database. That does not hold for a volume that another writer is waiting for.
 pub(crate) fn expect_volumes(state: &State, service: &pb::Service, task: &mut pb::Task) {
     let user = User::of(task);
     if user.is_job() || !places::writes_data(task) || !service.spec.as_ref().is_some_and(is_tied) {
@@ -80,23 +82,18 @@ pub(crate) fn expect_volumes(state: &State, service: &pb::Service, task: &mut pb
     let in_slot = state
         .service_tasks(&service.id)
         .filter(|old| old.slot == task.slot && old.desired_state() != pb::TaskState::Remove);
-    let Some(old) = in_slot.max_by_key(|old| old.meta.and_then(|meta| time(&meta.created_at?)))
-    else {
-        return;
-    };
-    let has_run = (pb::TaskState::Running..=pb::TaskState::Failed).contains(&old.observed());
+    let old = in_slot.max_by_key(|old| old.meta.and_then(|meta| time(&meta.created_at?)));
     let mut words = Vec::new();
     for mount in places::local(task) {
         if !mount.is_plain_volume {
             continue;
         }
         let name = mount.place.name();
-        let has_written = has_run && places::written(old).contains(&mount.place);
         for (node, copy) in record::copies(state, &mount.place) {
-            // A predecessor that has only waited passes its marks on.
-            let was_there = has_written && old.node_id == node
-                || expectations(old).any(|mark| mark == (node, name));
-            if was_there && copy.users.contains(&user) {
+            let was_there = old.is_some_and(|old| passes_on(old, node, &mount.place));
+            if was_there && copy.users.contains(&user)
+                || !mount.is_read_only && is_awaited(state, &copy.users, node, name)
+            {
                 words.push(format!("{node}/{name}"));
             }
         }
@@ -105,4 +102,26 @@ pub(crate) fn expect_volumes(state: &State, service: &pb::Service, task: &mut pb
         let labels = &mut task.annotations.get_or_insert_default().labels;
         labels.insert(EXPECTS.into(), words.join(" "));
     }
+}
+
+/// Whether a task has written to a node's copy, or has only waited for it.
+fn passes_on(old: &pb::Task, node: &str, place: &Place) -> bool {
+    let has_run = (pb::TaskState::Running..=pb::TaskState::Failed).contains(&old.observed());
+    let has_written = has_run && old.node_id == node && places::written(old).contains(place);
+    has_written || expects(old, node, place.name())
+}
+
+/// Whether one of the `users` of a node's copy has yet to start with it.
+fn is_awaited(state: &State, users: &BTreeSet<User>, node: &str, volume: &str) -> bool {
+    let services = users.iter().filter_map(|user| user.service(state));
+    let ids = BTreeSet::from_iter(services.map(|service| &service.id));
+    let mut tasks = ids.into_iter().flat_map(|id| state.service_tasks(id));
+    tasks.any(|task| {
+        let is_waiting = task.should_run() && task.observed() < pb::TaskState::Running;
+        is_waiting && expects(task, node, volume) && users.contains(&User::of(task))
+    })
+}
+
+fn expects(task: &pb::Task, node: &str, volume: &str) -> bool {
+    expectations(task).any(|mark| mark == (node, volume))
 }

@@ -1,5 +1,6 @@
 //! Tasks and the nodes that have their volumes.
 
+mod lost;
 mod moves;
 mod recovery;
 mod sharing;
