@@ -179,28 +179,28 @@ fn cluster_store_of_c67d143_opens() {
 }
 
 #[lab::test(quick)]
-fn swarm_of_761e0a5_opens() {
-    opens("761e0a5", Sharing::Swarm);
+fn swarm_of_97f1a78_opens() {
+    opens("97f1a78", Sharing::Swarm);
 }
 
 #[lab::test(full)]
-fn anywhere_of_761e0a5_opens() {
-    opens("761e0a5", Sharing::Anywhere);
+fn anywhere_of_97f1a78_opens() {
+    opens("97f1a78", Sharing::Anywhere);
 }
 
 #[lab::test(full)]
-fn swarm_store_of_761e0a5_opens() {
-    opens("761e0a5", Sharing::SwarmStore);
+fn swarm_store_of_97f1a78_opens() {
+    opens("97f1a78", Sharing::SwarmStore);
 }
 
 #[lab::test(quick)]
-fn mesh_of_761e0a5_opens() {
-    opens("761e0a5", Sharing::Mesh);
+fn mesh_of_97f1a78_opens() {
+    opens("97f1a78", Sharing::Mesh);
 }
 
 #[lab::test(full)]
-fn cluster_store_of_761e0a5_opens() {
-    opens("761e0a5", Sharing::ClusterStore);
+fn cluster_store_of_97f1a78_opens() {
+    opens("97f1a78", Sharing::ClusterStore);
 }
 
 #[lab::test(full)]
