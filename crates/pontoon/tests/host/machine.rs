@@ -121,6 +121,13 @@ impl Machine {
         }
     }
 
+    /// Compares the daemon's executable, because the last release has this binary's version until the next one is cut.
+    pub fn assert_runs_this_binary(&self) {
+        let running = self.ok("cksum </proc/$(systemctl show -P MainPID pontoon)/exe");
+        let built = self.host.ok(&format!("cksum <{}", binary().display()));
+        assert_eq!(running, built, "on {}", self.host.name);
+    }
+
     /// Has the host's `docker` command use a socket of the machine.
     pub fn use_socket(&self, path: &str) {
         let _ = std::fs::remove_file(self.host.socket());

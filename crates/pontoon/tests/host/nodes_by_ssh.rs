@@ -10,7 +10,7 @@ use crate::common::swarm::{create_overlay, run_overlay_pair, swarm_init, swarm_j
 use crate::common::{
     Shell as _, TestLab, binary, eventually_eq, skip_on_docker, start_daemon, wait_until,
 };
-use crate::machine::{pack, run_patiently};
+use crate::machine::{Machine, pack, run_patiently};
 
 const NODES: &str = "docker node ls --format '{{.Hostname}} {{.Status}} {{.Availability}} {{.ManagerStatus}}' | sort | xargs";
 
@@ -768,6 +768,7 @@ fn a_swarm_of_the_last_release_with_its_own_units_is_upgraded() {
             .count(),
         2
     );
+    machines.iter().for_each(Machine::assert_runs_this_binary);
     h1.ok("docker exec c1 ping -c1 c2");
     lab.assert_clean();
 }

@@ -15,13 +15,14 @@ fn public(host: &Host) -> String {
     format!("203.0.113.{}", host.addr.octets()[3])
 }
 
-/// Boots a server whose ufw admits only ssh, and the swarm's ports from the other servers. Published ports pass it in the last release.
+/// Boots a server whose ufw admits only ssh, the site's ports, and the swarm's ports from the other servers.
 fn boot(admin: &Admin, host: &Host, all: &[Host]) -> Machine {
     let machine = admin.boot(host);
-    machine.ok("apt-get update -qq && apt-get install -qqy ufw && ufw logging off && ufw allow 22");
+    machine.ok("apt-get update -qq && apt-get install -qqy ufw && ufw logging off");
+    machine.ok("ufw allow 22,80,443/tcp");
     for other in all.iter().map(public) {
         machine.ok(&format!(
-            "ufw allow proto tcp from {other} to any port 2377,7946 && ufw allow proto udp from {other} to any port 7946,4789"
+            "ufw allow proto tcp from {other} to any port 2377,6783,7946 && ufw allow proto udp from {other} to any port 4789,6783,7946"
         ));
     }
     machine.ok("ufw --force enable");
@@ -39,7 +40,9 @@ fn deploy(manager: &Machine) {
     // The server has no builder, and the image has Python's packages already.
     let build = "docker create --name base -u nobody python:3.13-slim gunicorn --bind=:8000 --no-control-socket app && \
                  docker cp app.py base:/ && docker commit base guestbook && docker rm base";
-    for part in markdown::parse(&last_release::read("docs/site.md")).unwrap() {
+    let tutorial = last_release::read("docs/tutorial.md");
+    let (_, section) = tutorial.split_once("\n## Run a real site\n").unwrap();
+    for part in markdown::parse(section).unwrap() {
         match part {
             Part::Lab(_) => {}
             Part::File { path, text } => std::fs::write(host.dir().join(path), text).unwrap(),
@@ -121,8 +124,9 @@ fn no_write_and_no_visitor_is_lost() {
     assert_eq!(tasks(), before);
     let nodes = manager.ok("docker node ls");
     assert_eq!(nodes.matches(env!("CARGO_PKG_VERSION")).count(), 3);
+    machines.iter().for_each(Machine::assert_runs_this_binary);
 
-    // The new defaults must not cut off a task that starts later, either.
+    // A task that starts after the upgrade must not be cut off either.
     manager.ok("docker service update -q --force site_db");
     for address in &addresses {
         wait_until(120, "the database is back with its entries", || {

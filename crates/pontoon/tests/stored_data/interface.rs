@@ -18,12 +18,11 @@ use crate::site::{BUSYBOX, SERVER, Sharing, Site, fetches};
 type Lines = BTreeSet<String>;
 
 /// The GET routes that no client in the lab's swarm can use. Any other has to answer.
-const UNANSWERED: [&str; 5] = [
+const UNANSWERED: [&str; 4] = [
     "/containers/{id}/attach/ws",
     "/images/search",
     "/plugins/privileges",
     "/plugins/{*name}",
-    "/pontoon/inventory",
 ];
 
 /// Lists the lines of the last release that are gone, and that the changelog does not name.

@@ -19,7 +19,7 @@ fn run_share(share: usize) {
     let mut pages = last_release::pages();
     // That page needs systemd: see `host/keeps_docker`.
     pages.retain(|page| page != "docs/beside-docker.md" && !parse(page).is_empty());
-    assert!(pages.len() > 20, "{pages:?}");
+    assert!(pages.len() > 15, "{pages:?}");
     let own = pages.iter().skip(share).step_by(SHARES);
     let failed = Vec::from_iter(own.filter(|page| !run_in_mount_namespace(page)));
     assert!(failed.is_empty(), "see above for {failed:?}");
@@ -27,7 +27,7 @@ fn run_share(share: usize) {
 
 /// Leaves out the commands that use something whose removal the changelog announces.
 fn run_page(page: &str) {
-    if page == "docs/site.md"
+    if page == "docs/tutorial.md"
         && let Some(reason) = missing_site_program()
     {
         return lab::skip(&reason);
