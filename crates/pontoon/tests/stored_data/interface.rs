@@ -226,9 +226,11 @@ fn targets(client: &Host, route: &str, registry: &str) -> Vec<String> {
         "json" => "all=1&size=1",
         "services" => "status=true",
         "events" => {
-            // The events while the swarm formed differ from run to run.
-            let since = r#"date -d "$(docker inspect -f {{.Created}} guarded || date)" +%s"#;
-            &client.ok(&format!("echo since=$({since})'&'until=$(date +%s)"))
+            // The events while the swarm formed differ from run to run. A host without that container gets an empty period.
+            let since = r#"date -d "$(docker inspect -f {{.Created}} guarded || echo @$now)" +%s"#;
+            &client.ok(&format!(
+                "now=$(date +%s); echo since=$({since})'&'until=$now"
+            ))
         }
         "stats" => "stream=false&one-shot=true",
         "logs" => "stdout=1",
