@@ -18,6 +18,7 @@ fn start_with_data() -> Simulation {
 fn expected(sim: &Simulation, service: &str) -> String {
     let mut tasks = sim.tasks(service);
     tasks.retain(|task| task.should_run());
+    assert!(!tasks.is_empty());
     assert!(tasks.iter().all(|task| task.node_id == "n2"));
     let names = tasks.iter().flat_map(|task| homes::expected_volumes(task));
     Vec::from_iter(names).join(" ")
